@@ -95,6 +95,7 @@ fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occ
         site: Site::new(kind, &blame, &Default::default()),
         blame,
         checker: None,
+        check_sql: None,
         is_checked_table_wrong: table == "account",
         message: format!("{table} differs"),
         detail: format!("{table} differs"),

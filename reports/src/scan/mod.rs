@@ -210,6 +210,8 @@ pub struct Occurrence {
     pub site: Site,
     /// The index of the request that makes the first check, if that is known.
     pub checker: Option<usize>,
+    /// The text of the first check, if that is a statement.
+    pub check_sql: Option<String>,
     /// Whether the project's check has read a table that ends up wrong. Without a check, any query of the race counts.
     pub is_checked_table_wrong: bool,
     /// One difference from the serial orders, as a clause.
@@ -271,6 +273,7 @@ impl Occurrence {
                     .iter()
                     .position(|label| *label == process(&event.actor))
             }),
+            check_sql: check.and_then(|event| Some(event.statement.as_ref()?.sql.to_string())),
             is_checked_table_wrong: wrong_tables
                 .iter()
                 .any(|table| is_checked(violation, table, dialect)),

@@ -3,6 +3,7 @@
 //! A finding is old if the base shows the same kind of harm, to the same columns or effects, on the same
 //! route. Source lines and the text of statements do not count, since a harmless edit changes both.
 //! But a race of the base that is still there cannot also account for a second race in the changed code.
+//! Nor can the race of another check account for one whose own test has no race on the base.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
 
 use super::super::notes::Notes;
-use super::super::shape::Vocabulary;
+use super::super::shape::{Vocabulary, skeleton};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Age {
@@ -25,16 +26,16 @@ pub(super) enum Age {
 /// What the races of the base have shown.
 #[derive(Default)]
 pub(super) struct Evidence {
-    /// Each occurrence, with the routes of its race.
-    findings: Vec<(BTreeSet<String>, Occurrence)>,
+    /// Each occurrence, with its race.
+    findings: Vec<(Race, Occurrence)>,
     /// The [`line()`] of each occurrence in the working directory, with the routes of its race.
     current_lines: BTreeSet<(BTreeSet<String>, String)>,
     /// The paths of the changed files, from the top of the repository.
     changed_files: Vec<PathBuf>,
     /// The names in the databases of both versions.
     pub(super) vocabularies: Vec<Arc<Vocabulary>>,
-    /// The routes of the races that have been completed.
-    completed: BTreeSet<BTreeSet<String>>,
+    /// The routes of the races that have been completed, with the names of their tests.
+    completed: BTreeMap<BTreeSet<String>, BTreeSet<String>>,
     /// Why a finding may have been missed, by the routes of the race.
     doubts: BTreeMap<BTreeSet<String>, String>,
     pub(super) cost: Cost,
@@ -107,11 +108,14 @@ impl Evidence {
             let routes = routes(&report.race);
             let findings = report.occurrences.into_iter();
             self.findings
-                .extend(findings.map(|found| (routes.clone(), found)));
+                .extend(findings.map(|found| (report.race.clone(), found)));
             match report.coverage {
                 Coverage::Complete => {
                     earlier.remove(&routes);
-                    self.completed.insert(routes);
+                    self.completed
+                        .entry(routes)
+                        .or_default()
+                        .insert(report.race.test);
                 }
                 Coverage::CutShort(reason) | Coverage::Skipped(reason) => {
                     self.doubts.insert(routes, reason.as_str().to_owned());
@@ -151,7 +155,7 @@ impl Evidence {
     }
 
     fn doubt(&mut self, routes: BTreeSet<String>, reason: String) {
-        if !self.completed.contains(&routes) {
+        if !self.completed.contains_key(&routes) {
             self.doubts.entry(routes).or_insert(reason);
         }
     }
@@ -169,6 +173,19 @@ impl Evidence {
         open.map(|report| report.race.clone()).collect()
     }
 
+    /// Returns whether the checks of two occurrences are known, and differ in more than their values.
+    fn have_different_checks(&self, occurrences: [&Occurrence; 2]) -> bool {
+        let [first, second] = occurrences.map(|found| {
+            Some(skeleton(
+                &[found.check_sql.clone()?],
+                self.vocabularies.first()?,
+            ))
+        });
+        first
+            .zip(second)
+            .is_some_and(|(first, second)| first != second)
+    }
+
     /// Returns the findings of the base that may be the same race as an occurrence in the working directory.
     fn related(&self, race: &Race, occurrence: &Occurrence) -> Vec<Finding> {
         let own = routes(race);
@@ -177,17 +194,28 @@ impl Evidence {
         let related = self
             .findings
             .iter()
-            .filter(|(routes, _)| *routes == own || routes.iter().eq(checker));
+            .filter(|(other, _)| routes(other) == own || routes(other).iter().eq(checker));
+        // For example, a new option sends a route down another branch than that with the old race.
+        let was_repeated = self
+            .completed
+            .get(&own)
+            .is_some_and(|tests| tests.contains(&race.test));
+        let related = related.filter(|(other, old)| {
+            !was_repeated
+                || other.test == race.test
+                || !self.have_different_checks([old, occurrence])
+        });
         let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
             self.changed_files
                 .iter()
                 .any(|file| file.ends_with(&frame.path))
         });
         // For example, a new quota and an old check for duplicates both leave one row too many.
-        let is_another_race = |(routes, old): &&(BTreeSet<String>, Occurrence)| {
+        let is_another_race = |(old_race, old): &&(Race, Occurrence)| {
             let other = line(old).filter(|other| Some(other) != line(occurrence).as_ref());
             is_in_changed_file
-                && other.is_some_and(|other| self.current_lines.contains(&(routes.clone(), other)))
+                && other
+                    .is_some_and(|other| self.current_lines.contains(&(routes(old_race), other)))
         };
         let related = related.filter(|old| !is_another_race(old));
         Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)))
@@ -313,6 +341,41 @@ mod tests {
                     .added_harm(&head.race, &head.occurrences[0])
                     .concat(),
                 expected
+            );
+        }
+    }
+
+    #[test]
+    fn the_race_of_another_test_and_check_is_no_excuse_if_the_same_test_has_none_on_the_base() {
+        let of = |test: &str, condition: &str| {
+            let mut report = race(if condition.is_empty() {
+                "a"
+            } else {
+                "a twice n"
+            });
+            report.race.test = test.to_owned();
+            for found in &mut report.occurrences {
+                found.check_sql = Some(format!("SELECT count(*) FROM t WHERE {condition}"));
+            }
+            report
+        };
+        for (repeated, condition, expected) in [
+            (of("new", ""), "m = 1", Age::New),
+            (of("new", ""), "n = 2", Age::Old),
+            (of("new", "n = 1"), "m = 1", Age::Old),
+            (of("third", ""), "m = 1", Age::Old),
+        ] {
+            let mut evidence = Evidence::default();
+            evidence
+                .vocabularies
+                .push(Vocabulary::of_tables(&["t"], &["n", "m"]).into());
+            evidence.add(ScanReport {
+                races: vec![repeated],
+                ..ScanReport::default()
+            });
+            assert_eq!(
+                ages(evidence, &[of("new", condition)], of("old", "n = 1")),
+                [expected]
             );
         }
     }

@@ -74,6 +74,7 @@ pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
         blame: Vec::new(),
         site: Site::new(kind, &[], &Default::default()),
         checker: None,
+        check_sql: None,
         is_checked_table_wrong: false,
         message: String::new(),
         detail: String::new(),
