@@ -229,6 +229,17 @@ impl<'a> PullRequest<'a, '_> {
                 }
             }
         }
+        // Another race may have shown that the same finding is new.
+        let reports = raced.report.races.iter();
+        let new = BTreeSet::from_iter(reports.flat_map(|report| {
+            report
+                .occurrences
+                .iter()
+                .map(|found| found.key(&report.race))
+        }));
+        self.summary
+            .undecided
+            .retain(|(race, found, _)| !new.contains(&found.key(race)));
         Ok(())
     }
 
@@ -252,17 +263,21 @@ impl<'a> PullRequest<'a, '_> {
             .report
             .races
             .retain(|report| !compare::was_not_sent(report));
-        evidence.add(repeated.report);
+        evidence.add(repeated.report.clone());
         for (race, requests) in raced
             .sources
             .iter()
             .filter(|(race, _)| races.contains(race))
         {
+            let have_own_passed = requests.iter().all(|(test, _)| has_passed(test));
+            if compare::was_repeated(requests, &repeated) {
+                evidence.repeated.push((race.clone(), have_own_passed));
+            }
             // Such a request was perhaps selected only because its test cannot run on the base.
             let is_unchanged = requests
                 .iter()
                 .all(|id| self.notes.get(*id).functions.is_empty());
-            if is_unchanged && !requests.iter().all(|(test, _)| has_passed(test)) {
+            if is_unchanged && !have_own_passed {
                 evidence.doubt_unraced(std::slice::from_ref(race), "its test fails there");
             }
         }

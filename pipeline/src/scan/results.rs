@@ -105,10 +105,8 @@ impl Results {
         self.cost += report.cost;
         let basis = spec.race.basis.name();
         *self.runs_by_basis.entry(basis).or_default() += report.cost.all_runs;
-        if !report.occurrences.is_empty() {
-            let requests = spec.requests.iter().filter_map(|request| request.role.note);
-            self.sources.push((report.race.clone(), requests.collect()));
-        }
+        let requests = spec.requests.iter().filter_map(|request| request.role.note);
+        self.sources.push((report.race.clone(), requests.collect()));
         self.store(at, spec, report);
     }
 

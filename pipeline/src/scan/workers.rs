@@ -73,7 +73,7 @@ impl Protection {
     }
 }
 
-/// The requests of each race with a finding.
+/// Each race, with the notes of those of its requests that write.
 pub(super) type Sources = Vec<(Race, Vec<NoteId>)>;
 
 /// Races the tests that `recorder` adds. `only` is passed to [`Planner::repeating`].

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
 
-use super::super::notes::Notes;
+use super::super::notes::{NoteId, Notes};
+use super::super::passes::Raced;
 use super::super::shape::{Vocabulary, skeleton};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +35,11 @@ pub(super) struct Evidence {
     changed_files: Vec<PathBuf>,
     /// The names in the databases of both versions.
     pub(super) vocabularies: Vec<Arc<Vocabulary>>,
-    /// The routes of the races that have been completed, with the names of their tests.
-    completed: BTreeMap<BTreeSet<String>, BTreeSet<String>>,
+    /// The routes of the races that have been completed.
+    completed: BTreeSet<BTreeSet<String>>,
+    /// The races of the working directory that [were repeated](was_repeated) on the base, each with whether its
+    /// tests have passed there.
+    pub(super) repeated: Vec<(Race, bool)>,
     /// Why a finding may have been missed, by the routes of the race.
     doubts: BTreeMap<BTreeSet<String>, String>,
     pub(super) cost: Cost,
@@ -53,6 +57,19 @@ fn line(occurrence: &Occurrence) -> Option<String> {
 /// Returns whether a race was skipped because its test has not sent a request that writes.
 pub(super) fn was_not_sent(report: &RaceReport) -> bool {
     report.coverage == Coverage::Skipped(Reason::NotSentAgain)
+}
+
+/// Returns whether the base has raced exactly these requests, and has completed every such race.
+pub(super) fn was_repeated(requests: &[NoteId], on_base: &Raced) -> bool {
+    let same = on_base.report.races.iter().filter(|report| {
+        let mut sources = on_base.sources.iter();
+        sources.any(|(race, sent)| *race == report.race && sent == requests)
+    });
+    let same = Vec::from_iter(same);
+    !same.is_empty()
+        && same
+            .iter()
+            .all(|report| report.coverage == Coverage::Complete)
 }
 
 impl Evidence {
@@ -112,10 +129,7 @@ impl Evidence {
             match report.coverage {
                 Coverage::Complete => {
                     earlier.remove(&routes);
-                    self.completed
-                        .entry(routes)
-                        .or_default()
-                        .insert(report.race.test);
+                    self.completed.insert(routes);
                 }
                 Coverage::CutShort(reason) | Coverage::Skipped(reason) => {
                     self.doubts.insert(routes, reason.as_str().to_owned());
@@ -155,7 +169,7 @@ impl Evidence {
     }
 
     fn doubt(&mut self, routes: BTreeSet<String>, reason: String) {
-        if !self.completed.contains_key(&routes) {
+        if !self.completed.contains(&routes) {
             self.doubts.entry(routes).or_insert(reason);
         }
     }
@@ -196,10 +210,7 @@ impl Evidence {
             .iter()
             .filter(|(other, _)| routes(other) == own || routes(other).iter().eq(checker));
         // For example, a new option sends a route down another branch than that with the old race.
-        let was_repeated = self
-            .completed
-            .get(&own)
-            .is_some_and(|tests| tests.contains(&race.test));
+        let was_repeated = self.repeated.iter().any(|(other, _)| other == race);
         let related = related.filter(|(other, old)| {
             !was_repeated
                 || other.test == race.test
@@ -247,8 +258,11 @@ impl Evidence {
             _ if is_shown_by(&self.without_changed_names(&occurrence.finding), &related) => {
                 Age::Old
             }
-            Some((_, reason)) => Age::Undecided(reason.clone()),
-            None => Age::New,
+            // After a faithful repetition, it does not matter what has become of other races of these routes.
+            Some((_, reason)) if !self.repeated.contains(&(race.clone(), true)) => {
+                Age::Undecided(reason.clone())
+            }
+            _ => Age::New,
         }
     }
 }
@@ -366,6 +380,7 @@ mod tests {
             (of("third", ""), "m = 1", Age::Old),
         ] {
             let mut evidence = Evidence::default();
+            evidence.repeated.push((repeated.race.clone(), false));
             evidence
                 .vocabularies
                 .push(Vocabulary::of_tables(&["t"], &["n", "m"]).into());
@@ -377,6 +392,26 @@ mod tests {
                 ages(evidence, &[of("new", condition)], of("old", "n = 1")),
                 [expected]
             );
+        }
+    }
+
+    #[test]
+    fn an_unfinished_race_of_other_requests_casts_no_doubt_on_one_that_was_repeated() {
+        let mut on_base = Raced::default();
+        for (at, mut report) in [race("a"), race("a?")].into_iter().enumerate() {
+            report.race.identity = at as u64;
+            on_base.sources.push((report.race.clone(), vec![(0, at)]));
+            on_base.report.races.push(report);
+        }
+        assert_eq!(
+            [0, 1, 2].map(|at| was_repeated(&[(0, at)], &on_base)),
+            [true, false, false]
+        );
+        for has_passed in [true, false] {
+            let head = [race("a lost n")];
+            let mut evidence = Evidence::default();
+            evidence.repeated.push((head[0].race.clone(), has_passed));
+            assert_eq!(ages(evidence, &head, race("a?")) == [Age::New], has_passed);
         }
     }
 
