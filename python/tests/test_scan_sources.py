@@ -115,6 +115,13 @@ def test_an_installed_file_belongs_to_the_project_that_has_its_source(project, f
     assert sources.of_file(f"{project}/.tox/lib/site-packages/bank/jobs.py") is expected
 
 
+def test_a_module_whose_assertions_pytest_has_rewritten_is_no_test(project, monkeypatch):
+    module = types.ModuleType("jobs")
+    vars(module).update({"__file__": f"{project}/shop/jobs.py", "@pytest_ar": pytest})
+    monkeypatch.setitem(sys.modules, "jobs", module)
+    assert sources.of_file(module.__file__) is Source.APPLICATION
+
+
 def test_a_module_is_found_under_another_spelling(project, monkeypatch):
     module = types.ModuleType("initial")
     module.__file__, module.down_revision = f"{project}/tests/../shop/jobs.py", None

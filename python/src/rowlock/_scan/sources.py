@@ -191,7 +191,10 @@ def _variables(path: str) -> dict[str, Any]:
 
 
 def _imports_test_library(variables: dict[str, Any]) -> bool:
-    for value in list(variables.values()):
+    for name, value in list(variables.items()):
+        # pytest adds `@pytest_ar` to every module of a package that registers a plugin.
+        if type(name) is str and name.startswith("@"):
+            continue
         if type(value) is ModuleType:
             modules = [vars(value).get("__name__")]
         elif type(value) is FunctionType:
