@@ -96,6 +96,7 @@ fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occ
         blame,
         checker: None,
         check_sql: None,
+        assumes_caller: false,
         is_checked_table_wrong: table == "account",
         message: format!("{table} differs"),
         detail: format!("{table} differs"),
@@ -351,6 +352,28 @@ fn the_acts_after_one_read_are_one_finding_whose_lines_are_accepted_separately()
     assert!(reported_lines(&scan, &entries).is_empty());
     assert_eq!(reported_lines(&scan, &entries[..1]), [20]);
     assert_eq!(reported_lines(&scan, &entries[1..]), [30]);
+}
+
+#[test]
+fn a_race_that_assumes_a_caller_is_a_warning_unless_another_race_shows_its_line() {
+    let mut assumed = race_after_read("call pay", FindingKind::Lost, None, 20);
+    assumed.occurrences[0].assumes_caller = true;
+    let scan = scan_of(vec![assumed.clone()]);
+    let findings = Findings::new(&scan, &Policy::default());
+    let text = render(&findings, false);
+    assert!(findings.status().is_success());
+    assert!(text.starts_with("warning[check-then-update]") && text.contains("0 errors, 1 warning"));
+    assert!(text.contains("unless its caller holds a lock") && !text.contains("1 note"));
+
+    let scan = scan_of(vec![
+        assumed,
+        race_after_read("POST /pay", FindingKind::Answer, None, 20),
+    ]);
+    let findings = Findings::new(&scan, &Policy::default());
+    assert_eq!(
+        (findings.new.len(), findings.new[0].level()),
+        (1, Level::Error)
+    );
 }
 
 #[test]

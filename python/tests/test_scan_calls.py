@@ -11,7 +11,7 @@ import pytest
 from test_scan_projects import scan  # noqa: F401
 from test_scan_sqlalchemy import postgres  # noqa: F401
 
-from rowlock._scan import answers, mocks, recorder, sources, tracing
+from rowlock._scan import answers, calls, locks, mocks, recorder, sources, tracing
 
 APPLICATION = """
 import asyncio, contextlib
@@ -22,12 +22,7 @@ from rowlock._scan.recorder import record
 def atomic():
     yield
 
-class Model:
-    _sa_class_manager = None
-
 class Service:
-    def __init__(self, value=None):
-        self.value = value
     def run(self):
         write()
 
@@ -38,6 +33,10 @@ class Command(BaseCommand):
 def write(*arguments):
     record("UPDATE t SET n = 1")
     return True
+
+def write_after(sql, is_open):
+    record(sql, lambda: lambda: is_open)
+    write()
 
 def read():
     record("SELECT 1")
@@ -113,22 +112,55 @@ def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
     ]
 
 
-def test_a_call_that_depends_on_its_caller_is_skipped(shop, record):
+def test_neither_its_name_nor_the_way_to_it_keeps_a_call_from_being_raced(shop, record):
     def helper():
         shop.decorated(1, year=2)
 
     def test():
-        shop.write({"orders": [shop.Model()]})
-        shop.Service(shop.Model()).run()
         shop._private()
         helper()
         collections.ChainMap(collections.defaultdict(shop.write))[1]
 
-    reasons = [each.reason for each in record(test).requests]
-    assert ["model object" in each for each in reasons] == [True, True, False, False, False]
-    assert "underscore" in reasons[2]
-    assert "helper" in reasons[3]
-    assert "library" in reasons[4]
+    recorded = record(test).requests
+    assert {each.reason for each in recorded} == {"the scan has stopped"}
+    assert [each.is_internal for each in recorded] == [True, False, False]
+
+
+def test_no_call_begins_after_its_library_has_written(shop, record):
+    library = {"calls": calls, "sys": sys}
+    source = "def save(sql, *receivers):\n calls.note_other_statement(sql, sys._getframe())\n"
+    source += " for each in receivers: each()"
+    exec(compile(source, "/site-packages/orm.py", "exec"), library)
+
+    def test():
+        library["save"]("INSERT INTO t VALUES (1)", shop._private)
+        library["save"]("SELECT n FROM t FOR UPDATE", shop._private)
+        library["save"]("SELECT n FROM t", shop.write, shop._private)
+
+    assert [each.route for each in record(test).requests] == ["shop.write"]
+
+
+@pytest.mark.parametrize(
+    "statements, is_open, expected",
+    [
+        (["SELECT 1"], True, False),
+        (["SELECT n FROM t FOR UPDATE"], True, True),
+        (["SELECT n FROM t FOR UPDATE"], False, False),
+        (["SELECT pg_advisory_lock(1)"], False, True),
+        (["SELECT GET_LOCK('a', 1)", "SELECT 1"], True, False),
+    ],
+)
+def test_a_function_is_excused_only_if_every_caller_holds_a_lock(
+    shop, record, statements, is_open, expected
+):
+    def test():
+        for sql in statements:
+            shop.write_after(sql, is_open)
+
+    functions = {}
+    for call in record(test).requests:
+        locks.merge(functions, call.locks.functions)
+    assert functions == {sources.place(shop.write.__code__): expected}
 
 
 def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):
@@ -214,7 +246,7 @@ PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--ro
 @pytest.mark.long
 def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
-    assert "6 passed" in result.stdout
+    assert "8 passed" in result.stdout
     # `add_invoice` relies on the lock of its caller, whose test comes later.
     assert routes == {
         "call billing.management.commands.bill.Command.handle",
@@ -222,17 +254,21 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
         # Both calls return True, although only one has claimed the invoice.
         "call billing.urls.claim",
         "billing.urls.Rename",
+        "call billing.models.Account.save",
+        "call billing.models.Account.deposit",
     }
-    assert summary["skipped"] == 1
+    assert (summary["skipped"], summary["warnings"]) == (1, 1)
+    assert "warning: billing_account.balance is 5 instead of 10" in result.stdout
 
 
 @pytest.mark.long
 def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     arguments = [*PYTEST, "sqlalchemy_suite.py"]
     result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))
-    assert "4 passed" in result.stdout
-    assert routes == {"call stock.restock", "call stock.take_async"}
-    assert summary["skipped"] == 1
+    assert "6 passed" in result.stdout
+    errors = {"call stock.restock", "call stock.take_async"}
+    assert routes == errors | {"call stock.take", "call stock.Item.add", "call stock.halve"}
+    assert (summary["skipped"], summary["errors"], summary["warnings"]) == (0, 2, 3)
 
 
 def test_a_mock_is_named_after_what_it_replaces_or_its_variable():

@@ -138,7 +138,8 @@ def test_the_hooks_of_direct_calls(monkeypatch, function, module, raises):
 
     session.test.function = test.__code__
     monkeypatch.setattr(Request, "_pause", lambda call, _: call.skip("there is no command"))
-    monkeypatch.setattr(calls, "databases", [types.SimpleNamespace(watch=lambda call: None)])
+    database = types.SimpleNamespace(watch=lambda _: None, record_deferred_writes=lambda _: None)
+    monkeypatch.setattr(calls, "databases", [database])
     with monkeypatch.context() as patch:
         patch.setattr(calls, function, fail)
         with tracing.watching():
@@ -148,7 +149,7 @@ def test_the_hooks_of_direct_calls(monkeypatch, function, module, raises):
 
 
 @pytest.mark.parametrize(
-    "owner, name", [(Request, "_begin"), (Request, "_pause"), (paused, "unmocked")]
+    "owner, name", [(Request, "_begin"), (Request, "_pause"), (Request, "_end")]
 )
 def test_a_request_ends_despite_a_failure(monkeypatch, owner, name):
     monkeypatch.setattr(owner, name, fail)

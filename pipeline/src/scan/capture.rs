@@ -9,6 +9,7 @@ use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
 use rowlock_reports::scan::Reason;
 
+use super::caller::Caller;
 use super::notes::NoteId;
 use super::queue::Wait;
 use super::shape::{Usage, Vocabulary};
@@ -73,6 +74,7 @@ pub(crate) struct Captured {
     pub(crate) replay: Result<Replay, Reason>,
     /// The functions that it has run, among those that have changed since the base.
     pub(crate) functions: BTreeSet<String>,
+    pub(super) caller: Caller,
     pub(super) role: Role,
 }
 

@@ -6,6 +6,7 @@
 //! this for users.
 
 mod adaptation;
+mod caller;
 mod capture;
 mod changes;
 mod diff;

@@ -341,6 +341,7 @@ pub(super) mod tests {
             Captured {
                 outside_transaction: Vec::new(),
                 was_denied: false,
+                caller: Default::default(),
                 choices: BTreeSet::new(),
                 input: String::new(),
                 headers: 0,

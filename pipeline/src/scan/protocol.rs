@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use self::runner::Invocation;
 pub use self::runner::capture;
+use super::caller::Caller;
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Role, Test, hash};
 use super::diff::{Change, FileKind};
 use super::queue::Wait;
@@ -156,6 +157,8 @@ struct Request {
     contents: Contents,
     /// See [`Captured::functions`].
     functions: BTreeSet<String>,
+    #[serde(default)]
+    caller: Caller,
 }
 
 /// The parts of a request and of its surroundings in which secrets are looked for.
@@ -349,6 +352,7 @@ impl Request {
             statements: self.statements,
             outside_transaction: Vec::new(),
             was_denied: false,
+            caller: self.caller,
             choices: self.contents.choices,
             environment: self.environment,
             functions: self.functions,

@@ -470,6 +470,9 @@ impl RaceAttempt<'_> {
         remember_secrets(selected, found);
         for violation in reported(found) {
             let mut occurrence = Occurrence::new(violation, self.spec.state.database);
+            let mut requests = self.spec.requests.iter();
+            occurrence.assumes_caller =
+                requests.any(|request| request.caller.is_assumed_by(&violation.blame));
             if !occurrence.is_accepted(&self.spec.race, policy) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();

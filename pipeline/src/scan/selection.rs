@@ -53,8 +53,9 @@ impl<'a> Selection<'a> {
             members.sort_by_key(|id| notes.get(*id).obstacle.is_some());
             groups.push(Group { variant, members });
         }
-        groups.sort_by_key(|group| group.members[0]);
         let first = |group: &Group| notes.get(group.members[0]);
+        // Many direct calls only prepare a test, or are a part of some request.
+        groups.sort_by_key(|group| (first(group).is_call, group.members[0]));
         let groups = in_rounds(groups, |group| &first(group).analysis.checked_writes);
         let groups = in_rounds(groups, |group| &first(group).functions);
         let mut ranks = BTreeMap::new();

@@ -20,7 +20,7 @@ utils.setup_test_environment()
 utils.setup_databases(verbosity=0, interactive=False)
 
 from billing import urls  # noqa: E402
-from billing.models import Invoice  # noqa: E402
+from billing.models import Account, Invoice  # noqa: E402
 from django.contrib.auth.models import User  # noqa: E402
 
 
@@ -42,6 +42,15 @@ class Billing(TestCase):
     def test_send(self, post_letter):
         urls.send(Invoice.objects.create(month=5).pk)
         post_letter.assert_called_once()
+
+    def test_create(self):
+        Account.objects.create(name="ann")
+
+    def test_method_with_an_unsaved_field(self):
+        [account] = Account.objects.bulk_create([Account(id=1, name="bob")])
+        account.options["pending"] = 5
+        with self.assertNumQueries(1):
+            account.deposit()
 
     def test_view(self):
         request = RequestFactory().post("/", {"suffix": "a"})

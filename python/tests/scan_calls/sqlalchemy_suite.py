@@ -41,7 +41,24 @@ def test_lock():
     assert stock.take_locked() > 0
 
 
-def test_coroutine():
+def test_method_that_does_not_flush():
+    with stock.sessions.begin() as session:
+        session.get(stock.Item, 1).add()
+
+
+def async_sessions():
     engine = create_async_engine(URL.set("postgresql+asyncpg"), poolclass=NullPool)
-    stock.async_sessions = async_sessionmaker(engine)
+    return async_sessionmaker(engine)
+
+
+def test_asynchronous_session_and_object():
+    async def run():
+        async with async_sessions().begin() as session:
+            await stock.halve(session, await session.get(stock.Item, 1))
+
+    asyncio.run(run())
+
+
+def test_coroutine():
+    stock.async_sessions = async_sessions()
     asyncio.run(stock.take_async())

@@ -15,6 +15,9 @@ class Item(Base):
     id = Column(Integer, primary_key=True)
     count = Column(Integer)
 
+    def add(self):
+        self.count += 1
+
 
 @app.cli.command("restock")
 def restock():
@@ -39,3 +42,8 @@ async def take_async():
     async with async_sessions() as session:
         (await session.scalar(select(Item))).count -= 1
         await session.commit()
+
+
+async def halve(session, item):
+    item.count //= 2
+    await session.flush()

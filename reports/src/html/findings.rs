@@ -10,6 +10,7 @@ use crate::site::Level;
 fn heading(level: Level) -> &'static str {
     match level {
         Level::Error => "Errors",
+        Level::Warning => "Warnings",
         Level::Note => "Notes",
     }
 }
@@ -18,6 +19,7 @@ fn heading(level: Level) -> &'static str {
 pub(super) fn tone(level: Level) -> &'static str {
     match level {
         Level::Error => "bad",
+        Level::Warning => "warn",
         Level::Note => "info",
     }
 }

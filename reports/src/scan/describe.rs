@@ -29,7 +29,7 @@ pub(super) fn title(finding: &Finding<'_>) -> String {
 /// Names one difference from the serial runs. For the note, it counts the races instead.
 pub(super) fn message(finding: &Finding<'_>) -> String {
     match finding.level() {
-        Level::Error => race_message(finding),
+        Level::Error | Level::Warning => race_message(finding),
         Level::Note => note_message(finding),
     }
 }
@@ -127,7 +127,7 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
 pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     let lines = finding.distinct_lines();
     let count = finding.distinct_races().len();
-    let here = (finding.level() == Level::Error && count > 1).then(|| {
+    let here = (finding.level() != Level::Note && count > 1).then(|| {
         format!("This is one of {count} races here, and the others may need their own fixes.")
     });
     let elsewhere = lines[1..].iter().map(|part| {
@@ -221,6 +221,10 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let sentences = [
         is_unfinished.then_some(
             "Its lines are unknown. The race was cut short, so repeating it may find them.",
+        ),
+        (finding.level() == Level::Warning).then_some(
+            "This can happen unless its caller holds a lock. The scan has loaded the arguments and \
+             called the function without one.",
         ),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];

@@ -64,6 +64,7 @@ impl<'a> Finding<'a> {
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
+                occurrence.level(),
                 !(adds_rows && occurrence.finding.kind.is_violation()),
                 occurrence.finding.kind,
                 occurrence.blame.is_empty(),
@@ -82,7 +83,7 @@ impl<'a> Finding<'a> {
             others: all.collect(),
             status: match occurrence.level() {
                 Level::Error => fail_on.status(Some(&occurrence.finding)),
-                Level::Note => Status::Pass,
+                Level::Warning | Level::Note => Status::Pass,
             },
             number: None,
         })
@@ -299,7 +300,7 @@ fn explanation<'a>(
         .filter(|other| other.finding.covers(own));
     narrower
         .chain(wider)
-        .find(|other| other.level() == Level::Error && !other.blame.is_empty())
+        .find(|other| other.level() <= unexplained.level() && !other.blame.is_empty())
 }
 
 /// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.
@@ -307,7 +308,7 @@ fn explanation<'a>(
 pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
-    /// The findings that are not accepted: the errors in the order of their numbers, and then the note.
+    /// The findings that are not accepted: the errors and the warnings by their numbers, and then the note.
     pub new: Vec<Finding<'a>>,
     /// The findings that a comment or the baseline accepts.
     pub accepted: Vec<Finding<'a>>,
@@ -438,7 +439,7 @@ impl<'a> Findings<'a> {
             return !self.is_mostly_skipped() && (has_finished || self.is_empty_shard());
         };
         // A change may affect no request, or more than the budget allows. Neither is a fault of its author.
-        // Nor is a direct call of a kind that the scan does not race, such as that of a private function.
+        // Nor is a direct call that the scan does not race, such as that of a function whose callers hold a lock.
         let is_excused = |race: &RaceReport| match skip(race) {
             Some(Reason::Obstacle { .. }) => race.race.basis.has_call() && scan.writing > 0,
             reason => reason.is_some_and(Reason::is_external),

@@ -212,6 +212,8 @@ pub struct Occurrence {
     pub checker: Option<usize>,
     /// The text of the first check, if that is a statement.
     pub check_sql: Option<String>,
+    /// Whether it is a race of a direct call that the function's real caller may prevent with a lock.
+    pub assumes_caller: bool,
     /// Whether the project's check has read a table that ends up wrong. Without a check, any query of the race counts.
     pub is_checked_table_wrong: bool,
     /// One difference from the serial orders, as a clause.
@@ -274,6 +276,7 @@ impl Occurrence {
                     .position(|label| *label == process(&event.actor))
             }),
             check_sql: check.and_then(|event| Some(event.statement.as_ref()?.sql.to_string())),
+            assumes_caller: false,
             is_checked_table_wrong: wrong_tables
                 .iter()
                 .any(|table| is_checked(violation, table, dialect)),
@@ -288,8 +291,9 @@ impl Occurrence {
     /// Returns the level of the finding to which it belongs.
     pub fn level(&self) -> Level {
         match self.site.owner {
-            Owner::Project(_) | Owner::Unknown => Level::Error,
             Owner::Library(_) => Level::Note,
+            _ if self.assumes_caller => Level::Warning,
+            Owner::Project(_) | Owner::Unknown => Level::Error,
         }
     }
 

@@ -75,6 +75,7 @@ pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
         site: Site::new(kind, &[], &Default::default()),
         checker: None,
         check_sql: None,
+        assumes_caller: false,
         is_checked_table_wrong: false,
         message: String::new(),
         detail: String::new(),

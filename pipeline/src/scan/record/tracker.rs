@@ -470,6 +470,7 @@ impl<'a> Tracker<'a> {
             statements,
             outside_transaction: watch.outside_transaction.clone(),
             was_denied,
+            caller: Default::default(),
             choices: Default::default(),
             environment: String::new(),
             functions: BTreeSet::new(),

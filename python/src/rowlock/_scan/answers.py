@@ -28,6 +28,10 @@ RETRIES = 503
 _DEPTH_MAX = 4
 
 
+class MissingRow(Exception):
+    """The row of an argument has been deleted, so a caller could not make the call."""
+
+
 def status_of(value: object) -> int:
     return next((status for each, status in _CONSTANTS if value is each), RETURNED)
 
@@ -45,6 +49,7 @@ def of_exception(error: BaseException, *, is_expected: bool, retried: Any = ()) 
     again after an exception of the classes `retried`.
     """
     kind = type(error)
+    is_expected |= kind is MissingRow
     if not is_expected and (issubclass(kind, retried) or _is_retry(error.__traceback__)):
         return Response(RETRIES)
     if is_expected or _is_raised_by_application(error):

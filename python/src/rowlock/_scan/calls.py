@@ -1,4 +1,7 @@
-"""Records the tasks, commands, views and functions that a test calls directly, like requests.
+"""Records every call from a test into the application that writes, like a request.
+
+In a race, the scan acts as the caller: it first loads the rows of the model objects that it passes.
+A function is left out only if all its recorded callers hold a lock; see `locks`.
 
 A call begins at the outermost frame of the application, which may be that of a library's decorator
 such as ``atomic``. The process forks there. The rows are read only before the first write, since
@@ -13,12 +16,13 @@ import functools
 import gc
 import inspect
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from io import FileIO
 from json import dumps
 from types import CellType, CodeType, FrameType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
-from rowlock._scan import answers, sources
+from rowlock._scan import answers, locks, sources
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Request, Response, databases, may_write, session
 from rowlock._scan.sources import Source
@@ -30,21 +34,12 @@ _RUNNERS = tuple(
     """celery click django.core.management django.tasks django_tasks dramatiq flask.cli
     flask.testing huey rq typer""".split()
 )
-# The packages that only pass a call on, as `assertRaises` and `asyncio.run` do.
-_MESSENGERS = ("_pytest.python_api", "_pytest.raises", "asyncio", "unittest.case")
-_ORMS = ("django.contrib.auth", "django.db", "sqlalchemy", "sqlmodel")
-# What these packages run is the setup of a test.
-_SETUP = (*_ORMS, "_pytest", "django.test", "factory", "model_bakery", "polyfactory")
+# The test does not call what these modules run: a fixture, a part of a request or of a login, or
+# a listener in the middle of a flush.
+_BARRIERS = ("_pytest.fixtures", "django.test.client", "sqlalchemy")
 
-# With such an argument, the test has done a part of the reading, or decides on the transaction.
-_MODEL_CLASSES = (("django.db.models.base", "Model"), ("django.db.models.query", "QuerySet"))
-_SESSION_CLASSES = (
-    ("sqlalchemy.engine.base", "Connection"),
-    ("sqlalchemy.ext.asyncio.engine", "AsyncConnection"),
-    ("sqlalchemy.ext.asyncio.session", "AsyncSession"),
-    ("sqlalchemy.orm.session", "Session"),
-)
-# The levels of containers and attributes in which they are looked for, and the objects on each.
+# The levels of containers and attributes in which model objects and sessions are looked for, and
+# the objects on each.
 _DEPTH_MAX = 4
 _BREADTH_MAX = 1000
 
@@ -53,14 +48,8 @@ _BREADTH_MAX = 1000
 _CALLS_PER_TEST = 16
 _WRITING_CALLS_PER_TEST = 4
 
-_CALL_OUTER = "add a test of the request, task or command that calls it"
-_MODEL_ARGUMENT = "it gets a model object, which its caller has read", _CALL_OUTER
-_SESSION_ARGUMENT = "it gets a session, whose transaction belongs to its caller", _CALL_OUTER
-_PRIVATE = "its name begins with an underscore, so it may rely on its caller's lock", _CALL_OUTER
-_HELPER = "a helper of the test calls it, which counts as setup", "call it in the test itself"
-_LIBRARY = "the test reaches it through a library, such as a form or a signal", _CALL_OUTER
-_INNER = (
-    "the tests also run it within a request or another call, whose lock it may rely on",
+_LOCKED = (
+    "every request or call that runs it in the tests takes a lock first",
     "if production also runs it alone, scan its test alone",
 )
 
@@ -81,7 +70,8 @@ class Call(Request):
         is_job: Whether it is a task or a command. Production calls any other function from its own
             code or for a request, perhaps in a transaction.
         request: The request of Django among its arguments. It is a view if it returns a response.
-        obstacle_unless_view: Why it cannot be raced if it turns out to be no view.
+        is_internal: Whether it is private or gets a session, and so is made to be a part of some
+            caller's transaction.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again.
         earlier_calls: How many calls of the function its test has recorded before it.
@@ -93,10 +83,11 @@ class Call(Request):
         name = _name(target, self.arguments)
         super().__init__(METHOD, name, on_any_thread=True)
         self.request: Any = next(filter(_is_django_request, self.arguments.values()), None)
-        self.obstacle_unless_view: tuple[str, str] | None = None
         owner = _owner(target, self.arguments) or object
         is_in_command = sources.inherits(owner, "django.core.management.base", "BaseCommand")
         self.is_job = caller.is_runner or (is_in_command and target.__name__ == "handle")
+        is_private = target.__name__.startswith("_") and not target.__name__.endswith("__")
+        self.is_internal = is_private and not self.is_job
         self._has_result = not (caller.is_runner or is_in_command)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
@@ -113,6 +104,32 @@ class Call(Request):
     def give_way(self) -> None:
         """The code that has sent a request is a helper of the test."""
         abandon()
+
+    def objects(self) -> Iterator[object]:
+        """Yields its arguments and their contents. A value may be lazy, so test only its type."""
+        return _reachable(list(self.arguments.values()))
+
+    def load_arguments(self, load: Callable[[], bool]) -> None:
+        """Runs the queries with which a caller would get the arguments, at the start of a run.
+
+        `load` returns whether all rows still exist. Otherwise this raises `answers.MissingRow`.
+        Such a query can be the check of a race, so its call stack gets the function's definition.
+        """
+        if isinstance(self.target, FunctionType):
+            code = self.target.__code__
+            at_definition = (lambda load: load()).__code__.replace(
+                co_filename=code.co_filename, co_name=code.co_name, co_firstlineno=_def_line(code)
+            )
+            load = functools.partial(FunctionType(at_definition, self.target.__globals__), load)
+        if not load():
+            raise answers.MissingRow
+
+    def message(self) -> dict[str, object]:
+        loads_at = None
+        if self.hints.get("loads_arguments") and isinstance(self.target, FunctionType):
+            loads_at = self.target.__code__.co_name, _def_line(self.target.__code__)
+        caller = {"is_internal": self.is_internal, "loads_at": loads_at}
+        return {**super().message(), "caller": caller}
 
     def status_for(self, value: object) -> int:
         """Returns the status with which it ends if it returns a value."""
@@ -143,7 +160,9 @@ def may_begin(code: CodeType) -> bool:
     if flags & _GENERATOR or not flags & inspect.CO_OPTIMIZED:
         return False
     source = sources.of_file(code.co_filename)
-    return source is Source.APPLICATION or (source is Source.LIBRARY and _is_wrapper(code))
+    # The wrappers within Django's ORM run for every query, and are not applied to the application.
+    may_wrap = _is_wrapper(code) and "/django/db/" not in code.co_filename
+    return source is Source.APPLICATION or (source is Source.LIBRARY and may_wrap)
 
 
 def begin(start: FrameType) -> bool:
@@ -153,14 +172,13 @@ def begin(start: FrameType) -> bool:
     if (caller := _caller(start)) is None:
         return False
     with guard:
-        if found := _recognize(start, caller):
-            call, obstacle = found
+        if call := _recognize(start, caller):
             frame, _running = start, call.__enter__(start)
+            if _is_always_locked(call):
+                call.skip(*_LOCKED)
             with call.guard():
                 for database in databases:
                     database.watch(call)
-            if obstacle:
-                call.skip(*obstacle)
             call.pause(call.replay)
     return frame is start
 
@@ -177,23 +195,36 @@ def end(value: object, *, has_raised: bool) -> None:
 
 
 def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
+    with call.guard():
+        for database in () if has_raised else databases:
+            database.record_deferred_writes(call)
     has_written = any(map(may_write, call.statements))
     if not has_written and call.state is None:
         abandon()
         return
+    _note_library_call(frame and frame.f_back)
     call.status = answers.REFUSED if has_raised else call.status_for(value)
     call.hints["has_raised"] = has_raised
     # Its decorators have run it.
     if isinstance(call.target, FunctionType):
-        call.inner_functions.discard(sources.place(call.target.__code__))
+        call.locks.functions.pop(sources.place(call.target.__code__), None)
     with call.guard():
         strings = {name: each for name, each in call.arguments.items() if type(each) is str}
         call.contents.parameters.update(strings)
         call.contents.bodies.append(dumps(answers.outline(call.arguments)))
         for database in databases if call.is_wanted else ():
             database.end_call(call, value)
-    if call.method == METHOD and call.obstacle_unless_view:
-        call.skip(*call.obstacle_unless_view)
+
+
+def note_other_statement(sql: str, sender: FrameType) -> None:
+    """Takes a statement of the running test that belongs to no request and no call."""
+    if may_write(sql) or locks.taken_by(sql, None):
+        _note_library_call(sender)
+
+
+def _note_library_call(inner: FrameType | None) -> None:
+    if session.test and (outermost := _library_call(inner)):
+        session.test.library_call = outermost
 
 
 def abandon() -> None:
@@ -213,8 +244,8 @@ def _leave() -> None:
         del call.arguments, call.invoke, call.request
 
 
-def _recognize(start: FrameType, caller: _Caller) -> tuple[Call, tuple[str, str] | None] | None:
-    """Returns the call that begins in a frame, and why it cannot be raced, if so."""
+def _recognize(start: FrameType, caller: _Caller) -> Call | None:
+    """Returns the call that begins in a frame, if it is to be recorded."""
     if (target := _target(start)) is None:
         return None
     key = getattr(target, "__code__", target)
@@ -222,38 +253,25 @@ def _recognize(start: FrameType, caller: _Caller) -> tuple[Call, tuple[str, str]
     if _in_this_test[key] > _CALLS_PER_TEST:
         return None
     call = Call(start, target, caller)
-    if call.earlier_calls >= _WRITING_CALLS_PER_TEST or _is_orm_method(target, call.arguments):
+    if call.earlier_calls >= _WRITING_CALLS_PER_TEST:
         return None
     # A fork costs more than most calls.
     if session.writing_calls is not None and call.route not in session.writing_calls:
         return None
-    if caller.has_library:
-        return call, _LIBRARY
-    obstacle = _obstacle_in(call.arguments.values())
-    if call.is_job or not isinstance(target, FunctionType):
-        return call, obstacle
-    if call.request is not None:
-        call.obstacle_unless_view = _obstacle_for_function(target, caller)
-        return call, obstacle
-    return call, obstacle or _obstacle_for_function(target, caller)
+    return call
 
 
-def _obstacle_for_function(function: FunctionType, caller: _Caller) -> tuple[str, str] | None:
-    """Returns why a function that is no task, command or view is not raced, if so."""
-    if caller.has_helper:
-        return _HELPER
-    if function.__name__.startswith("_") and function.__name__ != "__call__":
-        return _PRIVATE
-    return _INNER if sources.place(function.__code__) in session.inner_functions else None
+def _is_always_locked(call: Call) -> bool:
+    # In the first pass, a later test may still show a caller without a lock.
+    if session.is_noting or call.is_job or not isinstance(call.target, FunctionType):
+        return False
+    return session.locked_functions.get(sources.place(call.target.__code__), False)
 
 
 class _Caller(NamedTuple):
     """What lies between a test and a function that it calls."""
 
     is_runner: bool
-    has_helper: bool
-    # Whether there is any other library, which may have read rows or taken a lock.
-    has_library: bool
     # The classes of the exceptions after which a task is run again.
     retried: tuple[type, ...]
 
@@ -261,47 +279,66 @@ class _Caller(NamedTuple):
 class _Link(enum.Enum):
     """The part that a module plays in the chain of calls from a test to a function."""
 
-    # The application, an ORM or a fixture. What it calls is not called by the test.
+    # The application, or one of the `_BARRIERS`. What it calls is not called by the test.
     BARRIER = enum.auto()
     TEST = enum.auto()
     RUNNER = enum.auto()
-    MESSENGER = enum.auto()
     LIBRARY = enum.auto()
 
 
+def _link(running: FrameType) -> _Link:
+    module = running.f_globals.get("__name__")
+    return _link_of_module(running.f_code.co_filename, module if type(module) is str else None)
+
+
 @functools.cache
-def _link(file: str, module: str | None) -> _Link:
+def _link_of_module(file: str, module: str | None) -> _Link:
     if (source := sources.of_file(file)) is not Source.LIBRARY:
         return _Link.TEST if source is Source.TEST else _Link.BARRIER
     if sources.is_in(module, _RUNNERS):
         return _Link.RUNNER
-    if sources.is_in(module, _MESSENGERS):
-        return _Link.MESSENGER
-    return _Link.BARRIER if sources.is_in(module, _SETUP) else _Link.LIBRARY
+    return _Link.BARRIER if sources.is_in(module, _BARRIERS) else _Link.LIBRARY
+
+
+def _library_call(inner: FrameType | None) -> FrameType | None:
+    """Returns the frame through which the nearest test code or runner has reached `inner`."""
+    outermost = None
+    while inner and _link(inner) not in (_Link.TEST, _Link.RUNNER):
+        outermost, inner = inner, inner.f_back
+    return outermost
 
 
 def _caller(start: FrameType) -> _Caller | None:
-    """Returns None if the function is called by the application, an ORM or a fixture."""
-    is_runner = has_helper = has_library = False
+    """Returns None unless the test calls the function, perhaps through helpers and libraries.
+
+    Such a library must not have written or locked yet. For example, ``objects.create`` calls a
+    model's ``save``, but production cannot run a receiver of ``post_save`` twice for one new row.
+    """
     test = session.test
-    outer, retried = start.f_back, ()
-    while test and outer:
-        code, module = outer.f_code, outer.f_globals.get("__name__")
-        if code is test.function:
-            return _Caller(is_runner, has_helper, has_library, retried)
-        link = _link(code.co_filename, module if type(module) is str else None)
-        if link is _Link.BARRIER:
+    outer, is_runner, retried = start.f_back, False, ()
+    while test and outer and outer is not test.library_call:
+        if outer.f_code is test.function:
+            return _Caller(is_runner, retried)
+        if (link := _link(outer)) is _Link.BARRIER:
             return None
-        if link is _Link.TEST:
-            has_helper = has_helper or not test.contains(code)
-        elif link is _Link.RUNNER:
+        if link is _Link.RUNNER:
             is_runner = True
-            if module == "celery.app.autoretry":
+            if outer.f_globals.get("__name__") == "celery.app.autoretry":
                 retried = tuple(outer.f_locals.get("autoretry_for", ()))
-        elif link is _Link.LIBRARY:
-            has_library = True
         outer = outer.f_back
     return None
+
+
+def _def_line(code: CodeType) -> int:
+    """Returns the line of ``def``. The first line of the code is that of its first decorator."""
+    first = code.co_firstlineno
+    try:
+        with FileIO(code.co_filename) as file:
+            lines = file.read().splitlines()[first - 1 :]
+    except OSError:
+        return first
+    head = f"def {code.co_name}".encode()
+    return next((number for number, line in enumerate(lines, first) if head in line), first)
 
 
 def _is_wrapper(code: CodeType) -> bool:
@@ -362,15 +399,6 @@ def _name(target: FunctionType | type, arguments: dict[str, object]) -> str:
     return f"{target.__module__}.{target.__name__}"
 
 
-def _is_orm_method(target: FunctionType | type, arguments: dict[str, object]) -> bool:
-    """Returns whether it constructs an object, or overrides a method such as ``save``."""
-    name = target.__name__
-    if name.startswith(("__", "<")) and name != "__call__":
-        return True
-    bases = getattr(_owner(target, arguments), "__mro__", ())
-    return any(name in vars(each) and sources.is_in(each.__module__, _ORMS) for each in bases)
-
-
 def _parameters(start: FrameType) -> tuple[dict[str, object], tuple[Any, ...], dict[str, object]]:
     """Returns the positional arguments, those in ``*args``, and the keywords of a new frame."""
     code, variables = start.f_code, start.f_locals
@@ -398,18 +426,6 @@ def _invocation(start: FrameType) -> Callable[[], Any]:
 
 def _is_django_request(value: object) -> bool:
     return sources.inherits(type(value), "django.http.request", "HttpRequest")
-
-
-def _obstacle_in(arguments: Iterable[object]) -> tuple[str, str] | None:
-    """Looks for a model object or a session. It asks for types only, as a value may be lazy."""
-    kinds = set(map(type, _reachable(list(arguments))))
-    if any(sources.inherits(kind, *each) for kind in kinds for each in _SESSION_CLASSES):
-        return _SESSION_ARGUMENT
-    for kind in kinds:
-        is_mapped = any("_sa_class_manager" in vars(each) for each in kind.__mro__)
-        if is_mapped or any(sources.inherits(kind, *each) for each in _MODEL_CLASSES):
-            return _MODEL_ARGUMENT
-    return None
 
 
 def _reachable(level: list[object]) -> Iterator[object]:

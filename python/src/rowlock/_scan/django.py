@@ -11,6 +11,7 @@ import traceback
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from importlib import import_module
+from types import FrameType, SimpleNamespace
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -32,11 +33,14 @@ from django.http.response import HttpResponseBase
 from django.template import engines, loader
 from django.test.signals import template_rendered
 from django.urls import get_resolver
+from django.utils.module_loading import import_string
 
 from rowlock import _django
 from rowlock._drivers import vendor_of
-from rowlock._scan import cache
+from rowlock._scan import cache, calls, locks
+from rowlock._scan.answers import MissingRow
 from rowlock._scan.calls import Call
+from rowlock._scan.django_arguments import Arguments
 from rowlock._scan.guard import guard, text_of
 from rowlock._scan.paused import BODY_BYTES_MAX, report
 from rowlock._scan.recorder import (
@@ -48,6 +52,7 @@ from rowlock._scan.recorder import (
     clock,
     databases,
     fetch,
+    observe_lock,
     record,
     session,
 )
@@ -62,6 +67,9 @@ _DRIVERS = {
 # The versions for which a schema is generated without asking a server.
 _POSTGRES_VERSION = 150000
 _MYSQL_VERSIONS = {"mysql": "8.4.0", "mariadb": "10.11.0-MariaDB"}
+
+# Tests often switch to this backend with `override_settings`.
+_MEMORY_CACHE = "django.core.cache.backends.locmem.LocMemCache"
 
 _ATOMIC = "Django ran each request in one transaction, because of {}."
 _NOT_ATOMIC = (
@@ -81,6 +89,10 @@ def install() -> None:
     CursorWrapper._execute_with_wrappers = _record_and_execute
     template_rendered.connect(_note_template)
     databases.append(_orm)
+    configured = settings.CACHES.values() if settings.configured else ()
+    for backend in {_MEMORY_CACHE, *(each["BACKEND"] for each in configured)}:
+        with contextlib.suppress(ImportError):
+            observe_lock(import_string(backend), "add")
     # The races may need another driver than the tests. `_backend` reports one that is missing.
     for vendor in _DRIVERS:
         with contextlib.suppress(Exception):
@@ -134,18 +146,27 @@ def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any)
     return _read(get_response(handler, request))
 
 
-def _replay_call(call: Call) -> Response:
-    invoke = async_to_sync(call.invoke) if call.is_async else call.invoke
-    if call.hints["is_atomic"] and not call.is_async:
-        invoke = transaction.atomic()(invoke)
-    # The test has put these there in place of the middleware.
-    if call.request and not all(map(_reload_user, list(vars(call.request).values()))):
-        return Response(401)
-    if not call.hints.get("is_view"):
+def _replay_call(call: Call, arguments: Arguments) -> Response:
+    is_view = call.hints.get("is_view")
+
+    def load_user() -> bool:
+        # The test has put such objects into the request in place of the middleware.
+        return not call.request or all(map(_reload_user, list(vars(call.request).values())))
+
+    def invoke() -> Any:
+        unchanged = call.hints["unchanged_fields"]
+        is_atomic = call.hints["is_atomic"] and not call.is_async
+        with transaction.atomic() if is_atomic else contextlib.nullcontext():
+            call.load_arguments(lambda: (is_view or load_user()) and arguments.load(unchanged))
+            return async_to_sync(call.invoke)() if call.is_async else call.invoke()
+
+    if not is_view:
         return call.answer(invoke)
+    if not load_user():
+        return Response(401)
     try:
         response = invoke()
-    except Http404:
+    except (Http404, MissingRow):
         return Response(404)
     except PermissionDenied:
         return Response(403)
@@ -278,14 +299,17 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
     if session.running:
         with guard:
             _record_statement(cursor, sql)
+    elif session.test:
+        with guard:
+            calls.note_other_statement(_text(cursor, sql, sys._getframe(1)), sys._getframe())
     return _execute(cursor, sql, *args, **kwargs)
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
     if cache.is_sending():
         return
-    text = sql if isinstance(sql, str) else text_of(sql, repr)
-    if request := record(text + " FOR UPDATE" if _has_omitted_lock(cursor) else text):
+    text = _text(cursor, sql, sys._getframe(2))
+    if request := record(text, lambda: _transaction(cursor.db)):
         with request.guard():
             if not _is_default_database(cursor.db):
                 raise Skip(
@@ -294,15 +318,30 @@ def _record_statement(cursor: Any, sql: Any) -> None:
                 )
             if (session.is_noting or isinstance(request, Call)) and request.needs_state(text):
                 request.read_state(_orm)
+                if not session.is_noting:
+                    _orm.compare_arguments(request)
 
 
-def _has_omitted_lock(cursor: Any) -> bool:
-    """Returns whether the query has a ``select_for_update``, which Django leaves out on SQLite."""
-    frame = sys._getframe(2).f_back if cursor.db.vendor == "sqlite" else None
+def _text(cursor: Any, sql: Any, sender: FrameType) -> str:
+    """Returns a statement with its ``select_for_update``, which Django leaves out on SQLite."""
+    text = sql if isinstance(sql, str) else text_of(sql, repr)
+    frame = sender if cursor.db.vendor == "sqlite" else None
     while frame and frame.f_code.co_name == "execute":
         frame = frame.f_back
     query = frame and frame.f_code is _EXECUTE_SQL and frame.f_locals["self"].query
-    return bool(query and query.select_for_update)
+    return text + " FOR UPDATE" if query and query.select_for_update else text
+
+
+def _atomic_blocks(connection: Any) -> list[Any]:
+    """Returns the open blocks, except those of ``TestCase``. They are unknown before Django 4.1."""
+    blocks = getattr(connection, "atomic_blocks", ())
+    return [each for each in blocks if not getattr(each, "_from_testcase", True)]
+
+
+def _transaction(connection: Any) -> locks.IsHeld:
+    """Returns a function that tells whether the present transaction is still open."""
+    blocks = _atomic_blocks(connection)
+    return (lambda: blocks[0] in connection.atomic_blocks) if blocks else locks.until_the_end
 
 
 def _is_default_database(connection: Any) -> bool:
@@ -319,6 +358,7 @@ class _Orm(Database):
     def __init__(self) -> None:
         # The latest direct call, and the entries of the caches before it.
         self._cached: tuple[Call | None, list[cache.Entry]] = None, []
+        self._arguments = Arguments(())
 
     def vendor(self) -> str | None:
         if not settings.configured:
@@ -336,21 +376,25 @@ class _Orm(Database):
     def watch(self, call: Call) -> None:
         if session.is_noting or not settings.configured or not call.is_wanted:
             return
+        self._arguments = Arguments(call.objects())
         # By its first write, the call may have taken a lock in the cache.
         self._cached = call, cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
         )
-        blocks = getattr(connection, "atomic_blocks", ())
-        is_in_transaction = not all(getattr(each, "_from_testcase", True) for each in blocks)
         if call.is_job:
             call.hints["is_atomic"] = False
         elif call.request:
             call.hints["is_atomic"] = bool(has_atomic_requests and not _is_non_atomic(call.target))
         else:
             # Production may call it only in a transaction, without which races would be invented.
-            call.hints["is_atomic"] = bool(has_atomic_requests or is_in_transaction)
+            call.hints["is_atomic"] = bool(has_atomic_requests or _atomic_blocks(connection))
+
+    def compare_arguments(self, call: Request) -> None:
+        """Tells the fork which fields of the arguments to load. The call has not written yet."""
+        unchanged = call.hints["unchanged_fields"] = self._arguments.unchanged_fields(self.query)
+        call.hints["loads_arguments"] = any(unchanged)
 
     def end_call(self, call: Call, value: Any) -> None:
         if not settings.configured or (call.state is not None and call.database is not self):
@@ -361,16 +405,21 @@ class _Orm(Database):
             if issubclass(type(value), HttpResponseBase) and request.method:
                 call.method, call.status = request.method, value.status_code
                 call.hints["is_view"] = True
+            else:
+                call.hints["loads_arguments"] = True
         call.read_result(self)
 
     def replay_call(self, call: Call) -> Response:
-        return _replay_call(call)
+        return _replay_call(call, self._arguments)
 
-    def query(self, sql: str) -> Iterable[Sequence[object]]:
+    def query(self, sql: str, *parameters: object) -> Iterable[Sequence[object]]:
         connection = connections[DEFAULT_DB_ALIAS]
         raw, vendor = connection.connection, _VENDORS[connection.vendor]
         is_idle = vendor == "postgres" and not raw.info.transaction_status
-        return fetch(raw, vendor, sql, is_idle=is_idle)
+        if parameters:
+            # Only Django's cursor knows its placeholders and its time zone.
+            raw = SimpleNamespace(cursor=connection.create_cursor, rollback=raw.rollback)
+        return fetch(raw, vendor, sql, *parameters, is_idle=is_idle)
 
     def overrides(self) -> object:
         holder, found = settings._wrapped, []

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import hashlib
 import itertools
 import os
@@ -42,7 +43,7 @@ from types import CodeType, FrameType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from rowlock import _inherited
-from rowlock._scan import paused, sources
+from rowlock._scan import locks, paused
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
 from rowlock._scan.edits import Edits
@@ -118,6 +119,9 @@ class Database:
         """Precedes a direct call. The adapter then reads the rows when `Request.needs_state`."""
         raise NotImplementedError
 
+    def record_deferred_writes(self, call: Call) -> None:
+        """Adds to a call that has returned the writes which its caller's commit would send."""
+
     def end_call(self, call: Call, value: object) -> None:
         """Follows a direct call that may be raced, and that has returned `value`."""
 
@@ -170,6 +174,8 @@ class Test:
     has_changed_files: bool = False
     # The mocks whose calls it has looked at, by their IDs and whether that includes their children.
     inspected: dict[tuple[int, bool], object] = field(default_factory=dict)
+    # The frame of its latest call of a library that has written or locked rows.
+    library_call: FrameType | None = None
 
     def contains(self, code: CodeType) -> bool:
         """Returns whether a function is local to the test."""
@@ -191,8 +197,8 @@ class Session:
         # The beginnings of the writes whose tables the command knows; see `Request.needs_state`.
         self.known_writes: set[str] = set()
         self.edits = Edits()
-        # The `Request.inner_functions` of all tests that have passed in the first pass.
-        self.inner_functions: set[str] = set()
+        # The `Locks.functions` of all tests that have passed in the first pass.
+        self.locked_functions: dict[str, bool] = {}
         # The routes of the direct calls that have written in the first pass, once that has ended.
         self.writing_calls: set[str] | None = None
         # Before Python 3.12, the profile function that looks for direct calls, and the cheaper one
@@ -237,7 +243,7 @@ class Request:
             together only if it is equal.
         contents: Its parts whose secrets are masked in the report.
         mock_calls: The key and the mock of each call that may be an effect.
-        inner_functions: The places of the application's functions within which it has written.
+        locks: The locks that it has taken, and the functions that rely on them.
         functions: The functions that it has run, among those that have changed since the base.
     """
 
@@ -250,7 +256,7 @@ class Request:
         self.environment = ""
         self.contents = Contents()
         self.mock_calls: list[tuple[str, Any]] = []
-        self.inner_functions: set[str] = set()
+        self.locks = locks.Locks()
         self.functions: set[str] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
@@ -312,6 +318,7 @@ class Request:
                     sys.setprofile(self._profile)
 
     def _end(self, test: Test) -> None:
+        self.locks.release()
         self.contents.add_environment()
         if self.fork is None:
             return
@@ -506,11 +513,9 @@ class Request:
                     return True
         return False
 
-    def _note_inner_functions(self, frame: FrameType | None) -> None:
-        while frame is not None and frame is not self._frame:
-            if sources.is_application(frame.f_code.co_filename):
-                self.inner_functions.add(sources.place(frame.f_code))
-            frame = frame.f_back
+    def stack(self) -> Iterator[FrameType]:
+        """Yields the frames of the application that are running within the request."""
+        return locks.application_frames(sys._getframe(1), self._frame)
 
 
 def may_write(sql: str) -> bool:
@@ -518,8 +523,30 @@ def may_write(sql: str) -> bool:
     return not sql.lstrip("( \t\r\n")[:9].upper().startswith(_READING)
 
 
-def record(sql: str) -> Request | None:
-    """Adds a statement to the running request, and returns that request if there is one."""
+def observe_lock(owner: type, name: str) -> None:
+    """Makes a method such as ``cache.add`` count as taking a lock whenever it returns True."""
+    if not session.is_noting:
+        return
+    original = getattr(owner, name)
+
+    @functools.wraps(original)
+    def call_and_note(*arguments: Any, **keywords: Any) -> Any:
+        result = original(*arguments, **keywords)
+        with guard:
+            # Django fills its cache with the same method.
+            if result is True and sys._getframe(1).f_code.co_name != "get_or_set":
+                for request in list(session.running):
+                    request.locks.take(locks.until_the_end, request.stack())
+        return result
+
+    setattr(owner, name, call_and_note)
+
+
+def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> Request | None:
+    """Adds a statement to the running request, and returns that request if there is one.
+
+    `transaction` is as for `locks.taken_by`.
+    """
     request = _current.get()
     if request is None or not request.is_recording:
         # A thread that the request has started does not have its context.
@@ -527,7 +554,9 @@ def record(sql: str) -> Request | None:
     if request is not None:
         request.statements.append(sql)
         if may_write(sql):
-            request._note_inner_functions(sys._getframe(1))
+            request.locks.note_write(request.stack())
+        elif is_held := locks.taken_by(sql, transaction):
+            request.locks.take(is_held, request.stack())
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip(
                 "a function of the test runs SQL during the request",
@@ -537,7 +566,7 @@ def record(sql: str) -> Request | None:
 
 
 def fetch(
-    connection: Any, vendor: str | None, sql: str, *, is_idle: bool
+    connection: Any, vendor: str | None, sql: str, *parameters: object, is_idle: bool
 ) -> list[Sequence[object]]:
     """Implements `Database.query` on a DB-API connection, which is rolled back if `is_idle`."""
     with contextlib.closing(connection.cursor()) as cursor, contextlib.ExitStack() as restore:
@@ -549,7 +578,7 @@ def fetch(
             cursor.execute("SAVEPOINT rowlock")
             restore.callback(cursor.execute, "RELEASE SAVEPOINT rowlock")
             restore.callback(cursor.execute, "ROLLBACK TO SAVEPOINT rowlock")
-        cursor.execute(sql)
+        cursor.execute(sql, *parameters)
         return list(cursor.fetchall()) if cursor.description else []
 
 

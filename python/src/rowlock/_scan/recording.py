@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rowlock._scan import calls, mocks, paused, support, tracing
+from rowlock._scan import calls, locks, mocks, paused, support, tracing
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.edits import Edits
 from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
@@ -40,7 +40,7 @@ class Remarks(NamedTuple):
         has_used_client: Whether it has recorded a request that is not a direct call.
         blind_spot: Why it would have missed such requests, if it would.
         writing_calls: The routes of the direct calls that have written.
-        inner_functions: See `Request.inner_functions`.
+        locked_functions: The items of `Session.locked_functions`.
     """
 
     problems: list[str]
@@ -51,14 +51,16 @@ class Remarks(NamedTuple):
     has_used_client: bool
     blind_spot: str
     writing_calls: Sequence[str] = ()
-    inner_functions: Sequence[str] = ()
+    locked_functions: Sequence[tuple[str, bool]] = ()
 
 
 def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
     """Leaves for the later passes what all processes of the first know about direct calls."""
     writing = [route for each in remarks for route in each.writing_calls]
-    inner = [place for each in remarks for place in each.inner_functions]
-    (directory / _CALLS).write_text(json.dumps([writing, inner]), encoding="utf-8")
+    locked: dict[str, bool] = {}
+    for each in remarks:
+        locks.merge(locked, dict(each.locked_functions))
+    (directory / _CALLS).write_text(json.dumps([writing, locked]), encoding="utf-8")
 
 
 class Recording:
@@ -102,7 +104,7 @@ class Recording:
             if not session.is_noting:
                 self._wanted = set(greeting["recorded"])
                 saved = json.loads((client.directory / _CALLS).read_bytes())
-                session.writing_calls, session.inner_functions = map(set, saved)
+                session.writing_calls, session.locked_functions = set(saved[0]), saved[1]
             elif greeting["changed"] is None or session.edits:
                 self._wanted = None
 
@@ -126,6 +128,7 @@ class Recording:
         test, session.test = session.test, None
         self._has_tests |= has_passed
         if test:
+            test.library_call = None
             with guard, paused.unmocked():
                 self._hand_over(test, has_passed, origin)
                 # A call that has not written leaves only its fork.
@@ -167,7 +170,7 @@ class Recording:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
             if session.is_noting:
-                session.inner_functions |= request.inner_functions
+                locks.merge(session.locked_functions, request.locks.functions)
                 if isinstance(request, calls.Call):
                     self._writing_calls.add(request.route)
         message = {
@@ -216,7 +219,7 @@ class Recording:
             obstacle = support.obstacle(self._has_tests, self._has_requests)
         seen = self._has_tests, self._has_requests, self._has_statements
         blind_spot = support.unrecorded_framework() if self._wanted is None else ""
-        known_calls = sorted(self._writing_calls), sorted(session.inner_functions)
+        known_calls = sorted(self._writing_calls), sorted(session.locked_functions.items())
         return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, *known_calls)
 
 

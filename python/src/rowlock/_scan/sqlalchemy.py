@@ -20,7 +20,7 @@ from importlib import import_module
 from typing import Any, TypeVar
 
 from rowlock import _sqlalchemy
-from rowlock._scan import recorder
+from rowlock._scan import calls, locks, recorder, sources
 from rowlock._scan.calls import Call
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import (
@@ -42,6 +42,13 @@ _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sql
 _MIXED_CHANGES = (
     "it saves changes that the test has not flushed, along with its own",
     "flush the session before the request",
+)
+
+_SESSION_CLASSES = (
+    ("sqlalchemy.engine.base", "Connection"),
+    ("sqlalchemy.ext.asyncio.engine", "AsyncConnection"),
+    ("sqlalchemy.ext.asyncio.session", "AsyncSession"),
+    ("sqlalchemy.orm.session", "Session"),
 )
 
 # In a fork, the sessions and connections that the test has lent to the application.
@@ -78,6 +85,10 @@ class _Adapter(Database):
         # The changes that the test has left unflushed, by the key of its session.
         self._unflushed: dict[int, dict[Any, object]] = {}
         self._is_flushing_for_test = False
+        # The states of the saved model objects that the latest direct call has got.
+        self._arguments: list[Any] = []
+        # Whether it has got one of those or a session, so that its caller would commit for it.
+        self._commits_call = False
 
     def defers(self, request: Request) -> bool:
         self._request, self._address, self._is_flushing_for_test = request, None, False
@@ -88,17 +99,40 @@ class _Adapter(Database):
 
     def watch(self, call: Call) -> None:
         self.defers(call)
+        objects = list(call.objects())
+        kinds = set(map(type, objects))
+        has_session = any(sources.inherits(k, *each) for k in kinds for each in _SESSION_CLASSES)
+        mapped = {kind for kind in kinds if "_sa_class_manager" in vars(kind)}
+        states = (vars(each).get("_sa_instance_state") for each in objects if type(each) in mapped)
+        self._arguments = [each for each in dict.fromkeys(states) if each and each.persistent]
+        self._commits_call = has_session or bool(self._arguments)
+        call.is_internal |= has_session
+        call.hints["loads_arguments"] = bool(self._arguments)
+
+    def record_deferred_writes(self, call: Call) -> None:
+        # The rows of an asynchronous session can be read only while it sends a statement.
+        if self._commits_call and not any(map(_async_proxy, _sessions())):
+            self.record_unflushed(call)
 
     def replay_call(self, call: Call) -> Response:
+        def load() -> None:
+            call.load_arguments(lambda: all(_refresh(state.object) for state in self._arguments))
+
         def run() -> object:
             try:
-                return call.invoke()
+                load()
+                value = call.invoke()
+                finish(commits=self._commits_call)
+                return value
             finally:
                 _end_transactions()
 
         async def run_async() -> object:
             try:
-                return await call.invoke()
+                await run_sync(load)
+                value = await call.invoke()
+                await run_sync(lambda: finish(commits=self._commits_call))
+                return value
             finally:
                 await run_sync(_end_transactions)
 
@@ -110,18 +144,22 @@ class _Adapter(Database):
         if getattr(context, "isddl", False):
             # Each test may have tables of its own under the same names.
             recorder.session.known_writes.clear()
+        query = getattr(getattr(context, "compiled", None), "statement", None)
+        is_locking = getattr(query, "_for_update_arg", None) is not None
+        if is_locking and connection.dialect.name == "sqlite":
+            # The races will have the clause that this dialect leaves out.
+            sql += " FOR UPDATE"
+        if recorder.session.test and not recorder.session.running:
+            with guard:
+                calls.note_other_statement(sql, sys._getframe())
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
             return
         with request.guard():
-            query = getattr(getattr(context, "compiled", None), "statement", None)
-            is_locking = getattr(query, "_for_update_arg", None) is not None
-            if is_locking and connection.dialect.name == "sqlite":
-                # The races will have the clause that this dialect leaves out.
-                sql += " FOR UPDATE"
-            if record(sql) is not request or not request.is_wanted:
+            recorded = record(sql, lambda: _transaction(connection))
+            if recorded is not request or not request.is_wanted:
                 return
-            self._is_first_use(connection.engine)
+            self._check_database(connection.engine)
             if request.needs_state(sql):
                 self._read_state(request, connection.engine, connection.connection, cursor)
 
@@ -151,15 +189,15 @@ class _Adapter(Database):
                 if earlier:
                     request.skip(*_MIXED_CHANGES)
                 bind = session.get_bind(state.mapper)
-                if request.is_wanted and self._is_first_use(bind.engine):
+                self._check_database(bind.engine)
+                if request.needs_state(writes[0]):
                     with _borrow(session, bind) as proxy:
                         self._read_state(request, bind.engine, proxy)
 
-    def _is_first_use(self, engine: Any) -> bool:
+    def _check_database(self, engine: Any) -> None:
         previous, self._address = self._address, _address(engine)
         if previous not in (None, self._address):
             raise Skip("it uses more than one database", "give its engines the same test database")
-        return previous is None
 
     def _read_state(self, request: Request, engine: Any, proxy: Any, cursor: Any = None) -> None:
         dialect = engine.dialect
@@ -331,15 +369,36 @@ def reload(objects: Iterable[object]) -> bool:
     wanted = set(map(id, objects))
     for session, detached in _detached.items():
         for each in (each for each in detached if id(each) in wanted):
-            state = import_module("sqlalchemy").inspect(each)
-            session.add(each)
-            try:
-                session.refresh(each, state.mapper.column_attrs.keys())
-            except import_module("sqlalchemy.exc").InvalidRequestError:
+            if not _refresh(each):
                 return False
             # The application may add it to a session of its own.
             session.expunge_all()
     return True
+
+
+def _refresh(instance: Any) -> bool:
+    """Reads an object in the session that it had in the test. Returns false if its row is gone."""
+    state = import_module("sqlalchemy").inspect(instance)
+    for session, detached in _detached.items():
+        if any(each is instance for each in detached):
+            session.add(instance)
+    try:
+        state.session.refresh(instance, state.mapper.column_attrs.keys())
+    except import_module("sqlalchemy.exc").InvalidRequestError:
+        return False
+    return True
+
+
+def _transaction(connection: Any) -> locks.IsHeld:
+    """Returns a function that tells whether the present transaction is still open."""
+    transaction = connection.get_transaction()
+    return lambda: bool(transaction and transaction.is_active)
+
+
+def _async_proxy(session: Any) -> Any:
+    """Returns the ``AsyncSession`` around a session, if it has one."""
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")
+    return extension and extension.async_session(session)
 
 
 def finish(commits: bool) -> None:
@@ -489,7 +548,7 @@ def _forget_sqlite_listeners() -> None:
 
 def _free_sessions(connections: list[Any]) -> None:
     """Takes the sessions out of the test's transactions, without sending anything."""
-    orm, extension = import_module("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
+    orm = import_module("sqlalchemy.orm")
     for registry in _sqlalchemy.instances("sqlalchemy.orm", "scoped_session"):
         _restore_methods(registry)
     for session in _sessions():
@@ -500,7 +559,7 @@ def _free_sessions(connections: list[Any]) -> None:
         session._deleted.clear()
         _restore_methods(session)
         # In production a request finds no object in its session, and so reads current rows.
-        if proxy := extension and extension.async_session(session):
+        if proxy := _async_proxy(session):
             _restore_methods(proxy)
             _detach_objects(session)
         else:

@@ -1,0 +1,104 @@
+"""Loads the model objects among the arguments of a direct call again, as its caller would.
+
+With the objects of the test, even two calls that follow each other would work on the same old
+values, and a race would not differ from that. A field that the test has changed without saving it
+is an input of the call, and keeps its value.
+"""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from django.db import DEFAULT_DB_ALIAS
+from django.db.models import Model, Q, QuerySet
+from django.db.models.sql import Query
+
+# Runs a query with its parameters on the test's own connection, and returns its rows.
+Fetch = Callable[[str, object], Iterable[Sequence[object]]]
+
+
+class Arguments:
+    """The saved model objects that a call gets, including their cached relations."""
+
+    def __init__(self, objects: Iterable[object]) -> None:
+        """Copies their values. It runs when the call begins, just before the fork."""
+        pending: list[Any] = list(objects)
+        self._querysets = [each for each in pending if issubclass(type(each), QuerySet)]
+        found = {}
+        for each in pending:
+            # An object whose `__init__` is the call has no state yet.
+            if issubclass(type(each), Model) and "_state" in vars(each) and id(each) not in found:
+                found[id(each)] = each
+                pending += each._state.fields_cache.values()
+        self._saved = [
+            (each, each.pk, _values(each))
+            for each in found.values()
+            if not each._state.adding and each._state.db == DEFAULT_DB_ALIAS and each.pk is not None
+        ]
+
+    def unchanged_fields(self, fetch: Fetch) -> list[list[str]]:
+        """Returns for each object the fields that were equal to its row when the call began.
+
+        It runs in the test, before the first write of the call.
+        """
+        unchanged = []
+        for each, key, values in self._saved:
+            compiler = _compiler(type(each), [key], list(values))
+            # The test may count the queries of the ORM.
+            row = next(iter(compiler.results_iter([fetch(*compiler.as_sql())])), ())
+            stored = zip(values, row, strict=False)
+            unchanged.append([name for name, value in stored if (values[name] == value) is True])
+        return unchanged
+
+    def load(self, unchanged: list[list[str]]) -> bool:
+        """Reads the `unchanged_fields` in a run. Returns false if a row has been deleted."""
+        for queryset in self._querysets:
+            queryset._result_cache, queryset._prefetch_done = None, False
+        by_model = collections.defaultdict(list)
+        for (each, key, _), names in zip(self._saved, unchanged, strict=True):
+            if names:
+                by_model[type(each)].append((each, each._meta.pk.to_python(key), names))
+        for model, objects in by_model.items():
+            columns = sorted({name for *_, names in objects for name in names})
+            found = _compiler(model, [key for _, key, _ in objects], ["pk", *columns])
+            rows = {key: dict(zip(columns, row, strict=True)) for key, *row in found.results_iter()}
+            for each, key, names in objects:
+                if key not in rows:
+                    return False
+                _update(each, {name: rows[key][name] for name in names})
+        return True
+
+
+def _values(instance: Any) -> dict[str, object]:
+    """Returns the fields that an object has loaded. It uses no descriptor, which could query."""
+    names = (field.attname for field in instance._meta.concrete_fields)
+    return {name: _copy(vars(instance)[name]) for name in names if name in vars(instance)}
+
+
+def _copy(value: Any) -> object:
+    """Copies the containers in a value of a JSON or array field, which a call may change."""
+    if type(value) is dict:
+        return {key: _copy(each) for key, each in value.items()}
+    return list(map(_copy, value)) if type(value) is list else value
+
+
+def _compiler(model: Any, keys: list[object], columns: list[str]) -> Any:
+    """Builds a query without a manager, which may hide rows or be a mock."""
+    query = Query(model)
+    query.add_q(Q(pk__in=keys) if len(keys) > 1 else Q(pk=keys[0]))
+    query.set_values(columns)
+    query.clear_ordering(True)
+    return query.get_compiler(DEFAULT_DB_ALIAS)
+
+
+def _update(instance: Any, values: dict[str, object]) -> None:
+    """Unlike ``refresh_from_db``, this keeps the related objects that the test has prepared."""
+    own = vars(instance)
+    own.pop("_prefetched_objects_cache", None)
+    for field in instance._meta.concrete_fields:
+        if field.attname in values and own[field.attname] != values[field.attname]:
+            own[field.attname] = values[field.attname]
+            if field.is_relation and field.is_cached(instance):
+                field.delete_cached_value(instance)
