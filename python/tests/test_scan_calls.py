@@ -146,6 +146,7 @@ def test_no_call_begins_after_its_library_has_written(shop, record):
         (["SELECT 1"], True, False),
         (["SELECT n FROM t FOR UPDATE"], True, True),
         (["SELECT n FROM t FOR UPDATE"], False, False),
+        (["SELECT pg_advisory_xact_lock(1)"], False, False),
         (["SELECT pg_advisory_lock(1)"], False, True),
         (["SELECT GET_LOCK('a', 1)", "SELECT 1"], True, False),
     ],
@@ -157,10 +158,39 @@ def test_a_function_is_excused_only_if_every_caller_holds_a_lock(
         for sql in statements:
             shop.write_after(sql, is_open)
 
-    functions = {}
-    for call in record(test).requests:
-        locks.merge(functions, call.locks.functions)
-    assert functions == {sources.place(shop.write.__code__): expected}
+    visits = {visit for call in record(test).requests for visit in call.locks.visits}
+    assert (sources.place(shop.write.__code__) in locks.always_locked(visits)) == expected
+
+
+def test_the_direct_call_of_a_locked_function_is_no_caller_without_a_lock():
+    visits = {("outer", "", True), ("inner", "", True), ("inner", "outer", False)}
+    assert locks.always_locked(visits) == {"outer", "inner"}
+    assert locks.always_locked(visits | {("outer", "", False)}) == set()
+
+
+def test_an_entry_of_a_cache_is_a_lock_until_it_is_deleted(shop, record, monkeypatch):
+    monkeypatch.setattr(recorder.session, "is_noting", True)
+    cache = type("Cache", (), {"add": lambda *_: True, "delete": lambda *_: None})()
+    recorder.observe_locks(type(cache))
+
+    def test():
+        with recorder.Request("POST", "/"):
+            cache.add("lock", 1)
+            shop._private()
+            cache.delete("lock")
+            shop.write()
+
+    [request] = record(test).requests
+    assert locks.always_locked(request.locks.visits) == {sources.place(shop._private.__code__)}
+
+
+def test_a_call_under_a_lock_of_its_test_assumes_a_caller(shop, record):
+    def test():
+        shop.write()
+        calls.note_other_statement("SELECT n FROM t FOR UPDATE", sys._getframe())
+        shop.write()
+
+    assert [each.is_internal for each in record(test).requests] == [False, True]
 
 
 def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):

@@ -8,7 +8,8 @@ use rowlock_model::blame::{Blame, BlamedStatement};
 /// What a direct call leaves to its caller. The default, as for a request, is nothing.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Caller {
-    /// Whether the function is private or gets a session, and so is made to be a part of a larger transaction.
+    /// Whether the function is made to be a part of a larger transaction: it is private, gets a session, or runs
+    /// under a lock of its test.
     is_internal: bool,
     /// The name and the line of the function's definition, if the scan loads model objects for it. Those
     /// queries have this place in their call stacks.
@@ -27,9 +28,8 @@ impl Caller {
             place.is_some_and(|at| at.line == *line && at.function.as_ref() == Some(function))
         };
         self.is_internal
-            || blame.is_empty()
             || blame
                 .iter()
-                .any(|pair| is_load(&pair.check) || is_load(&pair.act))
+                .all(|pair| is_load(&pair.check) || is_load(&pair.act))
     }
 }

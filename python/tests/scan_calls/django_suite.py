@@ -47,7 +47,7 @@ class Billing(TestCase):
         Account.objects.create(name="ann")
 
     def test_method_with_an_unsaved_field(self):
-        [account] = Account.objects.bulk_create([Account(id=1, name="bob")])
+        [account] = Account.objects.bulk_create([Account(id=1, name="bob", balance="0")])
         account.options["pending"] = 5
         with self.assertNumQueries(1):
             account.deposit()

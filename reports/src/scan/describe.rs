@@ -223,8 +223,7 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
             "Its lines are unknown. The race was cut short, so repeating it may find them.",
         ),
         (finding.level() == Level::Warning).then_some(
-            "This can happen unless its caller holds a lock. The scan has loaded the arguments and \
-             called the function without one.",
+            "This can happen in the function unless its caller holds a lock. The scan called it without one.",
         ),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];

@@ -34,9 +34,14 @@ _RUNNERS = tuple(
     """celery click django.core.management django.tasks django_tasks dramatiq flask.cli
     flask.testing huey rq typer""".split()
 )
-# The test does not call what these modules run: a fixture, a part of a request or of a login, or
-# a listener in the middle of a flush.
-_BARRIERS = ("_pytest.fixtures", "django.test.client", "sqlalchemy")
+# The test does not call what these modules run: a fixture, a part of a request or of a login, a
+# callback of `on_commit`, or a listener in the middle of a flush.
+_BARRIERS = tuple(
+    """_pytest.fixtures django.db.backends django.test.client django.test.testcases
+    sqlalchemy""".split()
+)
+# The variable that marks the frame of `Test.library_call`.
+_HAS_WRITTEN = "_rowlock_has_written"
 
 # The levels of containers and attributes in which model objects and sessions are looked for, and
 # the objects on each.
@@ -70,8 +75,8 @@ class Call(Request):
         is_job: Whether it is a task or a command. Production calls any other function from its own
             code or for a request, perhaps in a transaction.
         request: The request of Django among its arguments. It is a view if it returns a response.
-        is_internal: Whether it is private or gets a session, and so is made to be a part of some
-            caller's transaction.
+        is_internal: Whether it is private, gets a session or runs under a lock of its test. Unless
+            it is a job, it is then made to be a part of some caller's transaction.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again.
         earlier_calls: How many calls of the function its test has recorded before it.
@@ -87,7 +92,10 @@ class Call(Request):
         is_in_command = sources.inherits(owner, "django.core.management.base", "BaseCommand")
         self.is_job = caller.is_runner or (is_in_command and target.__name__ == "handle")
         is_private = target.__name__.startswith("_") and not target.__name__.endswith("__")
-        self.is_internal = is_private and not self.is_job
+        has_lock = any(is_held() for is_held in getattr(session.test, "own_locks", ()))
+        self.is_internal = is_private or has_lock
+        if isinstance(target, FunctionType) and not self.is_job:
+            self.locks.outer = sources.place(target.__code__)
         self._has_result = not (caller.is_runner or is_in_command)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
@@ -128,7 +136,7 @@ class Call(Request):
         loads_at = None
         if self.hints.get("loads_arguments") and isinstance(self.target, FunctionType):
             loads_at = self.target.__code__.co_name, _def_line(self.target.__code__)
-        caller = {"is_internal": self.is_internal, "loads_at": loads_at}
+        caller = {"is_internal": self.is_internal and not self.is_job, "loads_at": loads_at}
         return {**super().message(), "caller": caller}
 
     def status_for(self, value: object) -> int:
@@ -174,7 +182,7 @@ def begin(start: FrameType) -> bool:
     with guard:
         if call := _recognize(start, caller):
             frame, _running = start, call.__enter__(start)
-            if _is_always_locked(call):
+            if call.locks.outer in session.locked_functions:
                 call.skip(*_LOCKED)
             with call.guard():
                 for database in databases:
@@ -205,9 +213,6 @@ def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
     _note_library_call(frame and frame.f_back)
     call.status = answers.REFUSED if has_raised else call.status_for(value)
     call.hints["has_raised"] = has_raised
-    # Its decorators have run it.
-    if isinstance(call.target, FunctionType):
-        call.locks.functions.pop(sources.place(call.target.__code__), None)
     with call.guard():
         strings = {name: each for name, each in call.arguments.items() if type(each) is str}
         call.contents.parameters.update(strings)
@@ -216,15 +221,22 @@ def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
             database.end_call(call, value)
 
 
-def note_other_statement(sql: str, sender: FrameType) -> None:
-    """Takes a statement of the running test that belongs to no request and no call."""
-    if may_write(sql) or locks.taken_by(sql, None):
+def note_other_statement(
+    sql: str, sender: FrameType, transaction: Callable[[], locks.IsHeld] | None = None
+) -> None:
+    """Like `recorder.record`, for a statement of a test that belongs to no request or call."""
+    is_held = None if may_write(sql) else locks.taken_by(sql, transaction)
+    if is_held and session.test:
+        session.test.own_locks.append(is_held)
+    if is_held or may_write(sql):
         _note_library_call(sender)
 
 
 def _note_library_call(inner: FrameType | None) -> None:
     if session.test and (outermost := _library_call(inner)):
-        session.test.library_call = outermost
+        # A reference would keep its objects alive after its return, and its ID may be reused.
+        session.test.library_call = id(outermost)
+        outermost.f_locals[_HAS_WRITTEN] = True
 
 
 def abandon() -> None:
@@ -259,13 +271,6 @@ def _recognize(start: FrameType, caller: _Caller) -> Call | None:
     if session.writing_calls is not None and call.route not in session.writing_calls:
         return None
     return call
-
-
-def _is_always_locked(call: Call) -> bool:
-    # In the first pass, a later test may still show a caller without a lock.
-    if session.is_noting or call.is_job or not isinstance(call.target, FunctionType):
-        return False
-    return session.locked_functions.get(sources.place(call.target.__code__), False)
 
 
 class _Caller(NamedTuple):
@@ -305,7 +310,9 @@ def _library_call(inner: FrameType | None) -> FrameType | None:
     outermost = None
     while inner and _link(inner) not in (_Link.TEST, _Link.RUNNER):
         outermost, inner = inner, inner.f_back
-    return outermost
+    # The variables of a module or a class are no place for a mark.
+    is_function = outermost and outermost.f_code.co_flags & inspect.CO_OPTIMIZED
+    return outermost if inner and is_function else None
 
 
 def _caller(start: FrameType) -> _Caller | None:
@@ -316,7 +323,9 @@ def _caller(start: FrameType) -> _Caller | None:
     """
     test = session.test
     outer, is_runner, retried = start.f_back, False, ()
-    while test and outer and outer is not test.library_call:
+    while test and outer:
+        if id(outer) == test.library_call and _HAS_WRITTEN in outer.f_locals:
+            return None
         if outer.f_code is test.function:
             return _Caller(is_runner, retried)
         if (link := _link(outer)) is _Link.BARRIER:

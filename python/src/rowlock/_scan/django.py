@@ -52,7 +52,7 @@ from rowlock._scan.recorder import (
     clock,
     databases,
     fetch,
-    observe_lock,
+    observe_locks,
     record,
     session,
 )
@@ -92,7 +92,7 @@ def install() -> None:
     configured = settings.CACHES.values() if settings.configured else ()
     for backend in {_MEMORY_CACHE, *(each["BACKEND"] for each in configured)}:
         with contextlib.suppress(ImportError):
-            observe_lock(import_string(backend), "add")
+            observe_locks(import_string(backend))
     # The races may need another driver than the tests. `_backend` reports one that is missing.
     for vendor in _DRIVERS:
         with contextlib.suppress(Exception):
@@ -301,7 +301,8 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
             _record_statement(cursor, sql)
     elif session.test:
         with guard:
-            calls.note_other_statement(_text(cursor, sql, sys._getframe(1)), sys._getframe())
+            text = _text(cursor, sql, sys._getframe(1))
+            calls.note_other_statement(text, sys._getframe(), lambda: _transaction(cursor.db))
     return _execute(cursor, sql, *args, **kwargs)
 
 

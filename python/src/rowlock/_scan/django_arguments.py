@@ -8,12 +8,17 @@ is an input of the call, and keeps its value.
 from __future__ import annotations
 
 import collections
+import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.db import DEFAULT_DB_ALIAS
 from django.db.models import Model, Q, QuerySet
 from django.db.models.sql import Query
+
+from rowlock._scan.guard import is_interruption
+from rowlock._scan.recorder import Skip
 
 # Runs a query with its parameters on the test's own connection, and returns its rows.
 Fetch = Callable[[str, object], Iterable[Sequence[object]]]
@@ -43,14 +48,14 @@ class Arguments:
 
         It runs in the test, before the first write of the call.
         """
-        unchanged = []
-        for each, key, values in self._saved:
-            compiler = _compiler(type(each), [key], list(values))
-            # The test may count the queries of the ORM.
-            row = next(iter(compiler.results_iter([fetch(*compiler.as_sql())])), ())
-            stored = zip(values, row, strict=False)
-            unchanged.append([name for name, value in stored if (values[name] == value) is True])
-        return unchanged
+        try:
+            return [_unchanged(*each, fetch) for each in self._saved]
+        except Exception as error:
+            if is_interruption(error):
+                raise
+            # A custom field runs code of the application.
+            reason = f"the rows of its arguments could not be read ({type(error).__name__})"
+            raise Skip(reason, "add a test of the request or the task that calls it") from None
 
     def load(self, unchanged: list[list[str]]) -> bool:
         """Reads the `unchanged_fields` in a run. Returns false if a row has been deleted."""
@@ -69,6 +74,21 @@ class Arguments:
                     return False
                 _update(each, {name: rows[key][name] for name in names})
         return True
+
+
+def _unchanged(instance: Any, key: object, values: dict[str, object], fetch: Fetch) -> list[str]:
+    compiler = _compiler(type(instance), [key], list(values))
+    # The test may count the queries of the ORM.
+    row = next(iter(compiler.results_iter([fetch(*compiler.as_sql())])), ())
+    names = []
+    for (name, value), stored in zip(values.items(), row, strict=False):
+        # After `create(price="9.99")`, the object has a string, and its row has a number.
+        if type(value) in (str, int, float) and type(value) is not type(stored):
+            with contextlib.suppress(ValidationError, TypeError, ValueError):
+                value = instance._meta.get_field(name).to_python(value)
+        if (value == stored) is True:
+            names.append(name)
+    return names
 
 
 def _values(instance: Any) -> dict[str, object]:

@@ -8,21 +8,26 @@ with a lock.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from types import FrameType
 
 from rowlock._scan import sources
 
 # The adapters add the clause to a query if its ORM has left it out for SQLite.
 _LOCK = re.compile(
-    r" (?:(?P<rows>for (?:no key )?update)\b|(?:pg_(?:try_)?advisory_(?:xact_)?|get_)lock *\()"
+    r" (?:(?P<of_transaction>for (?:no key )?update\b|pg_(?:try_)?advisory_xact_lock *\()"
+    r"|(?:pg_(?:try_)?advisory_|get_)lock *\()"
 )
 
 IsHeld = Callable[[], bool]
 
+# The `sources.place` of a function that was running during a write, that of the directly called
+# function around it if there is one, and whether the former was entered with a lock.
+Visit = tuple[str, str, bool]
+
 
 def until_the_end() -> bool:
-    """Stands for a lock whose release is not observed, such as an entry in a cache."""
+    """Stands for a lock whose release is not observed."""
     return True
 
 
@@ -33,47 +38,52 @@ def taken_by(sql: str, transaction: Callable[[], IsHeld] | None) -> IsHeld | Non
     """
     if (found := _LOCK.search(sql.lower().replace("\n", " "))) is None:
         return None
-    return transaction() if transaction and found["rows"] else until_the_end
+    return transaction() if transaction and found["of_transaction"] else until_the_end
 
 
 class Locks:
     """The locks of one request.
 
     Attributes:
-        functions: For the `sources.place` of each function within which the request has written,
-            whether it always held a lock that it had taken before it entered that function.
+        outer: The place of the function, if the request is a direct call that a lock can excuse.
+        visits: The functions within which the request has written.
     """
 
     def __init__(self) -> None:
-        self.functions: dict[str, bool] = {}
-        # Each lock, with the frames that were already running when it was taken.
-        self._taken: list[tuple[IsHeld, set[FrameType]]] = []
+        self.outer = ""
+        self.visits: set[Visit] = set()
+        # Each lock by its statement or its key in a cache, with the functions that were running.
+        self._taken: dict[str, tuple[IsHeld, set[str]]] = {}
 
-    def take(self, is_held: IsHeld, stack: Iterable[FrameType]) -> None:
-        # Of two locks that are never released, the later one covers no further function.
-        if all(each is not until_the_end for each, _ in self._taken):
-            self._taken.append((is_held, set(stack)))
+    def take(self, name: str, is_held: IsHeld, stack: Iterable[str]) -> None:
+        if name not in self._taken or not self._taken[name][0]():
+            self._taken[name] = is_held, set(stack)
 
-    def note_write(self, stack: Iterable[FrameType]) -> None:
-        self._taken = [lock for lock in self._taken if lock[0]()]
-        for frame in stack:
-            is_locked = any(frame not in running for _, running in self._taken)
-            merge(self.functions, {sources.place(frame.f_code): is_locked})
+    def release(self, name: str) -> None:
+        self._taken.pop(name, None)
 
-    def release(self) -> None:
-        """Lets go of the frames, which would keep the objects of the request alive."""
-        self._taken.clear()
+    def note_write(self, stack: Iterable[str]) -> None:
+        held = [running for is_held, running in list(self._taken.values()) if is_held()]
+        for place in set(stack) - {self.outer}:
+            self.visits.add((place, self.outer, any(place not in running for running in held)))
 
 
-def merge(functions: dict[str, bool], others: dict[str, bool]) -> None:
-    """Adds other `Locks.functions`. One caller without a lock outweighs all that have one."""
-    for place, is_locked in others.items():
-        functions[place] = is_locked and functions.get(place, True)
+def always_locked(visits: Collection[Visit]) -> set[str]:
+    """Returns the functions that every recorded caller enters with a lock.
+
+    A test may call one of these directly. What that call runs counts as locked too.
+    """
+    found: set[str] = set()
+    while True:
+        free = {place for place, outer, is_locked in visits if not is_locked and outer not in found}
+        if (locked := {place for place, *_ in visits} - free) == found:
+            return found
+        found = locked
 
 
-def application_frames(frame: FrameType | None, outer: FrameType | None) -> Iterator[FrameType]:
-    """Yields the frames of the application from `frame` up to `outer`, which is left out."""
+def running_functions(frame: FrameType | None, outer: FrameType | None) -> Iterator[str]:
+    """Yields the places of the application's frames from `frame` up to, but without, `outer`."""
     while frame is not None and frame is not outer:
         if sources.is_application(frame.f_code.co_filename):
-            yield frame
+            yield sources.place(frame.f_code)
         frame = frame.f_back

@@ -43,11 +43,11 @@ from types import CodeType, FrameType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from rowlock import _inherited
-from rowlock._scan import locks, paused
+from rowlock._scan import locks, paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
 from rowlock._scan.edits import Edits
-from rowlock._scan.guard import failures, guard, is_interruption
+from rowlock._scan.guard import failures, guard, is_interruption, text_of
 from rowlock._scan.paused import PausedFork, Response
 
 if TYPE_CHECKING:
@@ -174,8 +174,10 @@ class Test:
     has_changed_files: bool = False
     # The mocks whose calls it has looked at, by their IDs and whether that includes their children.
     inspected: dict[tuple[int, bool], object] = field(default_factory=dict)
-    # The frame of its latest call of a library that has written or locked rows.
-    library_call: FrameType | None = None
+    # The ID of the frame of its latest call of a library that has written or locked rows.
+    library_call: int | None = None
+    # The locks that it has taken itself, outside its requests and calls.
+    own_locks: list[locks.IsHeld] = field(default_factory=list)
 
     def contains(self, code: CodeType) -> bool:
         """Returns whether a function is local to the test."""
@@ -197,8 +199,8 @@ class Session:
         # The beginnings of the writes whose tables the command knows; see `Request.needs_state`.
         self.known_writes: set[str] = set()
         self.edits = Edits()
-        # The `Locks.functions` of all tests that have passed in the first pass.
-        self.locked_functions: dict[str, bool] = {}
+        # The result of `locks.always_locked` for the first pass, once that has ended.
+        self.locked_functions: set[str] = set()
         # The routes of the direct calls that have written in the first pass, once that has ended.
         self.writing_calls: set[str] | None = None
         # Before Python 3.12, the profile function that looks for direct calls, and the cheaper one
@@ -318,7 +320,6 @@ class Request:
                     sys.setprofile(self._profile)
 
     def _end(self, test: Test) -> None:
-        self.locks.release()
         self.contents.add_environment()
         if self.fork is None:
             return
@@ -513,9 +514,9 @@ class Request:
                     return True
         return False
 
-    def stack(self) -> Iterator[FrameType]:
-        """Yields the frames of the application that are running within the request."""
-        return locks.application_frames(sys._getframe(1), self._frame)
+    def stack(self) -> Iterator[str]:
+        """Yields the places of the application's functions that are running within the request."""
+        return locks.running_functions(sys._getframe(1), self._frame)
 
 
 def may_write(sql: str) -> bool:
@@ -523,23 +524,30 @@ def may_write(sql: str) -> bool:
     return not sql.lstrip("( \t\r\n")[:9].upper().startswith(_READING)
 
 
-def observe_lock(owner: type, name: str) -> None:
-    """Makes a method such as ``cache.add`` count as taking a lock whenever it returns True."""
+def observe_locks(backend: Any) -> None:
+    """Makes a successful ``add`` to a class of caches count as a lock, until its ``delete``."""
     if not session.is_noting:
         return
-    original = getattr(owner, name)
+    add, delete = backend.add, backend.delete
 
-    @functools.wraps(original)
-    def call_and_note(*arguments: Any, **keywords: Any) -> Any:
-        result = original(*arguments, **keywords)
+    @functools.wraps(add)
+    def add_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
+        result = add(cache, key, *arguments, **keywords)
         with guard:
-            # Django fills its cache with the same method.
-            if result is True and sys._getframe(1).f_code.co_name != "get_or_set":
-                for request in list(session.running):
-                    request.locks.take(locks.until_the_end, request.stack())
+            # Django itself uses the method to store sessions, and in `get_or_set`.
+            is_storing = sources.is_in(sys._getframe(1).f_globals.get("__name__"), ("django",))
+            for request in list(session.running) if result is True and not is_storing else ():
+                request.locks.take(text_of(key), locks.until_the_end, request.stack())
         return result
 
-    setattr(owner, name, call_and_note)
+    @functools.wraps(delete)
+    def delete_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
+        with guard:
+            for request in list(session.running):
+                request.locks.release(text_of(key))
+        return delete(cache, key, *arguments, **keywords)
+
+    backend.add, backend.delete = add_and_note, delete_and_note
 
 
 def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> Request | None:
@@ -556,7 +564,7 @@ def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> R
         if may_write(sql):
             request.locks.note_write(request.stack())
         elif is_held := locks.taken_by(sql, transaction):
-            request.locks.take(is_held, request.stack())
+            request.locks.take(sql, is_held, request.stack())
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip(
                 "a function of the test runs SQL during the request",

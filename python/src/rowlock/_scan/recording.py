@@ -40,7 +40,7 @@ class Remarks(NamedTuple):
         has_used_client: Whether it has recorded a request that is not a direct call.
         blind_spot: Why it would have missed such requests, if it would.
         writing_calls: The routes of the direct calls that have written.
-        locked_functions: The items of `Session.locked_functions`.
+        visits: The `Locks.visits` of all requests.
     """
 
     problems: list[str]
@@ -51,15 +51,13 @@ class Remarks(NamedTuple):
     has_used_client: bool
     blind_spot: str
     writing_calls: Sequence[str] = ()
-    locked_functions: Sequence[tuple[str, bool]] = ()
+    visits: Sequence[locks.Visit] = ()
 
 
 def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
     """Leaves for the later passes what all processes of the first know about direct calls."""
     writing = [route for each in remarks for route in each.writing_calls]
-    locked: dict[str, bool] = {}
-    for each in remarks:
-        locks.merge(locked, dict(each.locked_functions))
+    locked = sorted(locks.always_locked([visit for each in remarks for visit in each.visits]))
     (directory / _CALLS).write_text(json.dumps([writing, locked]), encoding="utf-8")
 
 
@@ -87,6 +85,7 @@ class Recording:
         self._wanted: set[str] | None = None
         self._is_base = False
         self._writing_calls: set[str] = set()
+        self._visits: set[locks.Visit] = set()
         session.has_atomic_requests = has_atomic_requests
         paused.remember_originals()
         paused.track_generators()
@@ -104,7 +103,7 @@ class Recording:
             if not session.is_noting:
                 self._wanted = set(greeting["recorded"])
                 saved = json.loads((client.directory / _CALLS).read_bytes())
-                session.writing_calls, session.locked_functions = set(saved[0]), saved[1]
+                session.writing_calls, session.locked_functions = map(set, saved)
             elif greeting["changed"] is None or session.edits:
                 self._wanted = None
 
@@ -128,7 +127,6 @@ class Recording:
         test, session.test = session.test, None
         self._has_tests |= has_passed
         if test:
-            test.library_call = None
             with guard, paused.unmocked():
                 self._hand_over(test, has_passed, origin)
                 # A call that has not written leaves only its fork.
@@ -170,7 +168,7 @@ class Recording:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
             if session.is_noting:
-                locks.merge(session.locked_functions, request.locks.functions)
+                self._visits |= request.locks.visits
                 if isinstance(request, calls.Call):
                     self._writing_calls.add(request.route)
         message = {
@@ -219,7 +217,7 @@ class Recording:
             obstacle = support.obstacle(self._has_tests, self._has_requests)
         seen = self._has_tests, self._has_requests, self._has_statements
         blind_spot = support.unrecorded_framework() if self._wanted is None else ""
-        known_calls = sorted(self._writing_calls), sorted(session.locked_functions.items())
+        known_calls = sorted(self._writing_calls), sorted(self._visits)
         return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, *known_calls)
 
 

@@ -14,6 +14,7 @@ import contextvars
 import functools
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from importlib import import_module
@@ -87,7 +88,9 @@ class _Adapter(Database):
         self._is_flushing_for_test = False
         # The states of the saved model objects that the latest direct call has got.
         self._arguments: list[Any] = []
-        # Whether it has got one of those or a session, so that its caller would commit for it.
+        # In a fork, those objects themselves.
+        self._passed: list[object] = []
+        # Whether the call has got one of those or a session, so that its caller would commit.
         self._commits_call = False
 
     def defers(self, request: Request) -> bool:
@@ -116,7 +119,7 @@ class _Adapter(Database):
 
     def replay_call(self, call: Call) -> Response:
         def load() -> None:
-            call.load_arguments(lambda: all(_refresh(state.object) for state in self._arguments))
+            call.load_arguments(lambda: all(map(_refresh, self._passed)))
 
         def run() -> object:
             try:
@@ -151,7 +154,7 @@ class _Adapter(Database):
             sql += " FOR UPDATE"
         if recorder.session.test and not recorder.session.running:
             with guard:
-                calls.note_other_statement(sql, sys._getframe())
+                calls.note_other_statement(sql, sys._getframe(), lambda: _transaction(connection))
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
             return
@@ -327,6 +330,8 @@ class _Adapter(Database):
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         self._request, self._unflushed = None, {}
+        # Expiring an object would free its related ones, to which their states refer weakly.
+        self._passed = [state.object for state in self._arguments]
         with contextlib.suppress(Exception):
             import_module("sqlalchemy.orm").configure_mappers()
         if request.hints.get("is_sqlite"):
@@ -391,8 +396,13 @@ def _refresh(instance: Any) -> bool:
 
 def _transaction(connection: Any) -> locks.IsHeld:
     """Returns a function that tells whether the present transaction is still open."""
-    transaction = connection.get_transaction()
-    return lambda: bool(transaction and transaction.is_active)
+    # The connection's transaction may be one that the test keeps open around all its sessions.
+    owners = (each.get_transaction() for each in _sessions())
+    owner = next((t for t in owners if t and connection in t._connections), None)
+    transaction = owner or connection.get_transaction()
+    # Only that of a session can be referred to weakly, and it would keep the session alive.
+    current = weakref.ref(owner) if owner else lambda: transaction
+    return lambda: bool(getattr(current(), "is_active", False))
 
 
 def _async_proxy(session: Any) -> Any:

@@ -17,5 +17,5 @@ class Account(models.Model):
         super().save(**options)
 
     def deposit(self):
-        self.balance += self.options.pop("pending")
+        self.balance = int(self.balance) + self.options.pop("pending")
         self.save()
