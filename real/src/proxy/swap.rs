@@ -4,7 +4,7 @@
 //! the rows that it gets. The program believes that it serves Ann, and the database sees someone else. The
 //! rest of the proxy has the view of the database, so a report agrees with the rows.
 //!
-//! A substitute differs from its value in one character. No message changes its length, and no column
+//! A substitute is as long as its value. No message changes its length, and no column
 //! overflows. Errors are passed on as they are, because programs recognize them by their words.
 
 use std::ops::Range;
@@ -79,11 +79,28 @@ impl Phrase {
 pub struct Substitution {
     /// The value, then the substitute.
     phrases: [Phrase; 2],
-    /// The index of the character in which they differ.
-    index: usize,
+    matching: Matching,
+}
+
+/// How a [`Substitution`] finds and exchanges its two values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Matching {
+    /// As phrases, which differ in the character with this index.
+    Phrase(usize),
+    /// As exactly these strings, also within a longer word.
+    Exact([String; 2]),
 }
 
 impl Substitution {
+    /// Returns the substitution of one random value, such as a token, by another. Both are recognized only in
+    /// this spelling. Returns `None` unless they have the same length and are not empty.
+    pub fn exact(value: &str, substitute: &str) -> Option<Substitution> {
+        (value.len() == substitute.len() && !value.is_empty()).then(|| Substitution {
+            phrases: [value, substitute].map(Phrase::of),
+            matching: Matching::Exact([value, substitute].map(str::to_owned)),
+        })
+    }
+
     /// Returns the possible substitutions of a value. They change its last letter or digit, or the last
     /// one before an `@`, since the domain of an address may have a meaning.
     pub fn candidates(value: &str) -> Vec<Substitution> {
@@ -101,7 +118,10 @@ impl Substitution {
             let mut substitute = phrase.clone();
             substitute.0[index] = character;
             let phrases = [phrase.clone(), substitute];
-            Substitution { phrases, index }
+            Substitution {
+                phrases,
+                matching: Matching::Phrase(index),
+            }
         };
         let characters = ALPHABETS.iter().find_map(following).into_iter().flatten();
         characters.map(substitution).collect()
@@ -115,12 +135,21 @@ impl Substitution {
     /// Exchanges the two in a text. A program that reads its own value in another's row must see a different
     /// one, or it would take that row for its own.
     fn exchange(&self, text: &mut [u8]) {
+        match &self.matching {
+            Matching::Phrase(index) => self.exchange_phrases(text, *index),
+            Matching::Exact([value, substitute]) => {
+                exchange_bytes(text, value.as_bytes(), substitute.as_bytes())
+            }
+        }
+    }
+
+    fn exchange_phrases(&self, text: &mut [u8], index: usize) {
         let positions = word_positions(text);
         let [value, substitute] = &self.phrases;
         let mut changes = Vec::new();
         for (old, new) in [(value, substitute), (substitute, value)] {
             let found = old.occurrences(text, &positions);
-            changes.extend(found.map(|word| (word[self.index], new.0[self.index])));
+            changes.extend(found.map(|word| (word[index], new.0[index])));
         }
         for (at, character) in changes {
             text[at] = if text[at].is_ascii_uppercase() {
@@ -128,6 +157,19 @@ impl Substitution {
             } else {
                 character
             };
+        }
+    }
+}
+
+/// Exchanges two strings of the same length wherever they occur in a text.
+fn exchange_bytes(text: &mut [u8], first: &[u8], second: &[u8]) {
+    let mut at = 0;
+    while let Some(part) = text.get_mut(at..at + first.len()) {
+        if part == first || part == second {
+            part.copy_from_slice(if part == first { second } else { first });
+            at += first.len();
+        } else {
+            at += 1;
         }
     }
 }
@@ -230,7 +272,10 @@ impl Swap {
             if (oid, format) == (UUID, Format::Binary) {
                 let mut digits = hex::encode(&*value).into_bytes();
                 self.in_string(&mut digits, direction);
-                hex::decode_to_slice(digits, value).expect("a hexadecimal digit remains one");
+                // A substitute with other characters cannot stand for a part of a UUID.
+                if let Ok(swapped) = hex::decode(digits) {
+                    value.copy_from_slice(&swapped);
+                }
                 continue;
             }
             match (decode::value(oid, format, value, &types), format) {
@@ -332,6 +377,13 @@ mod tests {
         for (text, expected) in cases {
             assert_eq!(swap.apply(text), expected);
         }
+    }
+
+    #[test]
+    fn an_exact_substitution_exchanges_only_its_own_spelling() {
+        let swap = Swap::from_iter(Substitution::exact("aB+1", "7/xY"));
+        assert_eq!(swap.apply("xaB+1 7/xY ab+1"), "x7/xY aB+1 ab+1");
+        assert_eq!(Substitution::exact("a", "bc"), None);
     }
 
     #[test]
