@@ -49,6 +49,15 @@ def manage(scan):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("lock", "raced", "status"), [("", 3, 1), ("card:{key}", 3, 0), ("card:{hash}", 2, 0)]
+)
+def test_a_pair_of_tests_with_random_keys(manage, real_server, lock, raced, status):
+    result, _, summary = manage("club.tests.Cards", CARD_LOCK=lock)
+    assert (summary["raced"], result.returncode) == (raced, status)
+
+
+@pytest.mark.long
 def test_a_custom_runner_and_a_replica(manage, real_server):
     tests = ["club.tests.Points.test_earn", "club.tests.Replica"]
     result, routes, _ = manage(*tests, "--rowlock-verbose")

@@ -12,6 +12,7 @@ mod diff;
 mod dump;
 mod extensions;
 mod fallback;
+mod generated;
 mod limit;
 mod notes;
 mod passes;

@@ -518,6 +518,26 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_pair_with_generated_values_is_raced_once_and_does_not_replace_one_with_equal_rows() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut swaps_of_pairs = |route, number: u8| {
+            let key = format!("3f2b8c1e-9a4d-4e7f-b1c2-{number:012}");
+            let mut test = test(&[("POST", route, BUY)]);
+            let rows = format!("INSERT INTO seat (owner) VALUES ('{key}');");
+            test.requests[0].replay.as_mut().unwrap().state = state(&rows);
+            test.requests[0].input = key;
+            let pairs = planner.plan(test).into_iter().filter(RaceSpec::is_pair);
+            Vec::from_iter(pairs.map(|spec| spec.swaps_generated_values()))
+        };
+        swaps_of_pairs("/a", 1);
+        assert!(swaps_of_pairs("/a", 2).is_empty());
+        assert_eq!(swaps_of_pairs("/b", 3), [true]);
+        assert!(swaps_of_pairs("/b", 4).is_empty());
+        assert_eq!(swaps_of_pairs("/b", 2), [false]);
+    }
+
+    #[test]
     fn requests_of_two_users_in_different_tests_are_paired_once() {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);

@@ -19,6 +19,7 @@ use rowlock_scenarios::replay::free::Evidence;
 
 use super::adaptation::Adaptation;
 use super::fallback::{Mismatch, try_databases};
+use super::generated::may_lack_lock;
 use super::queue::Assignment;
 use super::results::Results;
 use super::session::is_session_text;
@@ -194,7 +195,10 @@ impl<'a> Racer<'a> {
         })?;
         // Rows or values that Rowlock has made say nothing about the later races of a request.
         let has_recorded_rows = spec.race.basis.is_repetition() || spec.is_pair();
-        if has_recorded_rows && let Some((_, profile)) = learned {
+        if has_recorded_rows
+            && spec.swap.is_empty()
+            && let Some((_, profile)) = learned
+        {
             self.context.profile.replace(profile);
         }
         Ok(report.unwrap_or_else(|reason| spec.skipped(reason)))
@@ -371,6 +375,11 @@ struct RaceAttempt<'a> {
 impl RaceAttempt<'_> {
     fn on_simulator(&mut self, case: Case) -> Result<Ending, Failure> {
         let RaceAttempt { context, spec, .. } = *self;
+        if spec.swaps_generated_values() {
+            let reason =
+                "their tests generate different values, and matching those needs a real server";
+            return Ok(Err(Reason::Other(reason.to_owned())));
+        }
         let _core = context.config.explore.threads.occupy();
         let scenario = spec.scenario(case, &script_for_simulator(&spec.state));
         let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
@@ -432,6 +441,13 @@ impl RaceAttempt<'_> {
             | CaseOutcome::Internal(problem) => return Ok(Err(backend.reason(&problem))),
         };
         let elapsed = start.elapsed();
+        let is_doubtful =
+            |violation: &Violation| may_lack_lock(&violation.schedule.events, &spec.state);
+        if spec.swaps_generated_values() && found.violations().any(is_doubtful) {
+            let reason = "their tests generate different values, from which they may compute the key of a lock. \
+                          To race them, send both requests in one test";
+            return Ok(Err(Reason::Other(reason.to_owned())));
+        }
         self.report.runs = found.counts.runs();
         if found.violations().any(is_session_text) {
             let routes = spec.race.routes.join("` with `");

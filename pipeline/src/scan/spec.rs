@@ -40,8 +40,8 @@ pub(crate) struct RaceSpec {
     pub(crate) known_turns: Vec<KnownTurn>,
     /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
     pub(crate) is_tentative: bool,
-    /// The values that the database sees in place of those of the second request, if that is a
-    /// [rival](super::rival).
+    /// The values that the database sees in place of those of one request. That is the second request if it is a
+    /// [rival](super::rival), and the first of a pair if its test has [generated](super::generated) other values.
     pub(crate) swap: Swap,
 }
 
@@ -60,6 +60,20 @@ pub(crate) struct ProbeSpec {
 impl RaceSpec {
     pub(super) fn is_pair(&self) -> bool {
         self.requests.len() > 1
+    }
+
+    /// Returns whether the requests come from tests that have generated different values.
+    pub(super) fn swaps_generated_values(&self) -> bool {
+        self.is_pair() && !self.swap.is_empty()
+    }
+
+    /// Returns the swap of each of the two processes.
+    fn swaps(&self) -> [Swap; 2] {
+        if self.is_pair() {
+            [self.swap.clone(), Swap::default()]
+        } else {
+            [Swap::default(), self.swap.clone()]
+        }
     }
 
     /// Returns the request of each of the two processes.
@@ -110,10 +124,16 @@ impl RaceSpec {
         let is_pair = self.is_pair();
         // A rival shares the group of its original, so the search omits the mirror image of each order.
         let may_differ = is_pair || self.race.basis.has_rival();
+        let [first_swap, _] = self.swaps();
+        let first_path = first_swap.apply(&first.path);
         for (captured, number) in [first, last].into_iter().zip(1..) {
             let (launch, mut request) = handler(captured, forks)?;
+            // A report shows the values that are in the rows.
+            if number == 1 {
+                request.title = first_swap.apply(&request.title).into();
+            }
             // Requests with the same title count as identical.
-            if may_differ && (&first.method, &first.path) == (&last.method, &last.path) {
+            if may_differ && (&first.method, &first_path) == (&last.method, &last.path) {
                 request.title = format!("{} #{number}", request.title).into();
             }
             let label: Arc<str> = format!("request-{number}").into();
@@ -156,9 +176,10 @@ impl RaceSpec {
 
     /// Returns the values that its requests carry, as the database sees them.
     pub(super) fn input(&self) -> String {
-        let recorded = self.requests.iter().map(|request| &*request.input);
+        let recorded = self.requests.iter().zip(self.swaps());
+        let recorded = recorded.map(|(request, swap)| swap.apply(&request.input));
         let replacements = self.race.basis.replacements().iter();
-        let substitutes = replacements.map(|replacement| &*replacement.substitute);
+        let substitutes = replacements.map(|replacement| replacement.substitute.clone());
         Vec::from_iter(recorded.chain(substitutes)).join("\n")
     }
 
@@ -183,7 +204,7 @@ impl RaceSpec {
                 profile: Rc::clone(profile),
                 time_slice,
             }),
-            swaps: vec![Swap::default(), self.swap.clone()],
+            swaps: self.swaps().into(),
         }
     }
 }

@@ -45,6 +45,13 @@ impl State {
         self.fingerprint == other.fingerprint && self.rows == other.rows
     }
 
+    /// Returns whether a text occurs in the schema or in any row.
+    pub(super) fn contains(&self, text: &str) -> bool {
+        self.rows.contains(text)
+            || self.schema.contains(text)
+            || self.large.iter().any(|table| table.script.contains(text))
+    }
+
     /// Returns whether the scripts are translations, of which the server may refuse parts.
     pub(super) fn is_translated(&self) -> bool {
         self.vocabulary.dialect == Dialect::Sqlite

@@ -2,14 +2,15 @@
 //!
 //! Two requests race if one may write rows that the other reads or writes, and there are rows from which
 //! both can start: those before either request if one test has sent both, and otherwise rows that both tests
-//! have had. Other requests have no part in that decision, but they can displace a request from those that
-//! are kept for later tests. The report counts the displaced requests.
+//! have had, apart from generated values. Other requests have no part in that decision, but they can displace
+//! a request from those that are kept for later tests. The report counts the displaced requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use rowlock_oracle::{KnownTurn, TurnPosition};
 use rowlock_program::shell_word;
+use rowlock_real::proxy::Swap;
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Opponent, Race};
 
@@ -18,6 +19,7 @@ use super::super::capture::Origin;
 use super::super::shape::Usage;
 use super::super::spec::RaceSpec;
 use super::super::state::State;
+use super::start::Contents;
 use super::{Candidate, identity, owns, race, start};
 use crate::shard::Shard;
 
@@ -46,6 +48,8 @@ enum Start {
     BeforeSecond,
     /// Those that each request had in its own test.
     Shared,
+    /// Those of the second request, from which those of the first differ in generated values.
+    Swapped,
 }
 
 /// The key that a pair shares with those that are like it: a description of each request, and its start.
@@ -56,8 +60,8 @@ type Kind = ([String; 2], Start);
 struct Kept {
     test: Origin,
     identity: String,
-    /// The [fingerprint](start::fingerprint) of the rows before it.
-    rows: u64,
+    /// The rows before it.
+    rows: Arc<Contents>,
     candidate: Arc<Candidate>,
 }
 
@@ -72,9 +76,8 @@ pub(super) struct Pairs {
     fresh: Vec<Kept>,
     /// The requests of earlier tests, the latest last.
     kept: Vec<Kept>,
-    /// The [fingerprint](start::fingerprint) for each [exact one](State::fingerprint), since it takes
-    /// a pass over all rows.
-    fingerprints: BTreeMap<u64, u64>,
+    /// The rows of the kept requests by their [fingerprint](State::fingerprint), since reading them is slow.
+    contents: BTreeMap<u64, Weak<Contents>>,
     /// The number of requests that have been dropped because of [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`].
     dropped: u64,
     /// The reads and writes of the latest such action on each route.
@@ -93,9 +96,10 @@ impl Candidate {
         self.request.status < 400 && !self.usage.written.is_empty()
     }
 
-    /// Returns whether both requests carry the same values.
-    fn is_copy(&self, other: &Candidate) -> bool {
-        self.request.input == other.request.input && self.request.headers == other.request.headers
+    /// Returns whether both requests carry the same values, once `swap` is applied to this one.
+    fn is_copy(&self, other: &Candidate, swap: &Swap) -> bool {
+        swap.apply(&self.request.input) == other.request.input
+            && self.request.headers == other.request.headers
     }
 
     fn has_route_of(&self, other: &Candidate) -> bool {
@@ -148,8 +152,9 @@ impl Candidate {
         format!("{} {is_refused} {written:?}", self.request.endpoint())
     }
 
-    /// Returns the rows before this request, with the sessions that another request needs.
-    fn state_for(&self, other: &Candidate) -> Option<Arc<State>> {
+    /// Returns the rows before this request, with the sessions that another request needs. `swap` is that of
+    /// the other request.
+    fn state_for(&self, other: &Candidate, swap: &Swap) -> Option<Arc<State>> {
         let base = &self.request.replay.as_ref().ok()?.state;
         let theirs = &other.request.replay.as_ref().ok()?.state;
         // A row that one of the two creates must not be there beforehand.
@@ -158,7 +163,7 @@ impl Candidate {
                 && !self.usage.inserts_into(table)
                 && !other.usage.inserts_into(table)
         };
-        Some(start::with_sessions(base, theirs, is_needed))
+        Some(start::with_sessions(base, theirs, swap, is_needed))
     }
 }
 
@@ -167,6 +172,8 @@ struct Proposal<'a> {
     test: Origin,
     requests: [&'a Candidate; 2],
     start: Start,
+    /// The swap of the first request.
+    swap: Swap,
     known_turns: Vec<KnownTurn>,
     is_tentative: bool,
 }
@@ -189,11 +196,15 @@ impl Pairs {
         let mut specs = self.within_test(test, &candidate);
         // Had it been refused, it would also be refused beside a request of another test.
         if candidate.has_changed_rows() {
-            let known = self.fingerprints.entry(replay.state.fingerprint);
+            let known = self.contents.entry(replay.state.fingerprint).or_default();
+            let rows = known
+                .upgrade()
+                .unwrap_or_else(|| Arc::new(Contents::of(&replay.state)));
+            *known = Arc::downgrade(&rows);
             let latest = Kept {
                 test: test.clone(),
                 identity: identity(&candidate.request, &candidate.usage),
-                rows: *known.or_insert_with(|| start::fingerprint(&replay.state)),
+                rows,
                 candidate: Arc::clone(&candidate),
             };
             if !candidate.request.is_page() && !candidate.request.is_call() {
@@ -212,8 +223,9 @@ impl Pairs {
         self.current.clear();
         for new in self.fresh.drain(..) {
             self.kept.retain(|old| {
-                (&old.identity, old.rows) != (&new.identity, new.rows)
+                old.identity != new.identity
                     || old.candidate.request.environment != new.candidate.request.environment
+                    || old.rows.swap_to(&new.rows).is_none()
             });
             let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
             if let Some(oldest) = alike.rev().nth(KEPT_ALIKE_MAX - 1) {
@@ -258,6 +270,7 @@ impl Pairs {
                 test: test.clone(),
                 requests: [first, second],
                 start: Start::BeforeFirst,
+                swap: Swap::default(),
                 known_turns: vec![first.first_turn(0), next_turn],
                 // A request between the two may have affected the second.
                 is_tentative: distance > 0 || may_depend,
@@ -271,6 +284,7 @@ impl Pairs {
                     test: test.clone(),
                     requests: [first, second],
                     start: Start::BeforeSecond,
+                    swap: Swap::default(),
                     known_turns: vec![second.first_turn(1)],
                     is_tentative: false,
                 };
@@ -284,20 +298,32 @@ impl Pairs {
     fn with_other_tests(&mut self, latest: &Kept) -> Vec<RaceSpec> {
         let is_thorough = self.is_thorough;
         let second = &*latest.candidate;
-        let partners = self.kept.iter().rev().filter(|other| {
-            other.rows == latest.rows
-                && (other.identity != latest.identity || !other.candidate.is_copy(second))
-                && other.candidate.may_race(second, is_thorough)
-        });
-        let partners = partners.map(|other| (other.test.clone(), Arc::clone(&other.candidate)));
-        let partners = Vec::from_iter(partners);
+        let partners = self
+            .kept
+            .iter()
+            .rev()
+            .filter(|other| other.candidate.may_race(second, is_thorough));
+        let mut partners = Vec::from_iter(partners.filter_map(|other| {
+            let swap = other.rows.swap_to(&latest.rows)?;
+            let is_copy =
+                other.identity == latest.identity && other.candidate.is_copy(second, &swap);
+            (!is_copy).then(|| (other.test.clone(), Arc::clone(&other.candidate), swap))
+        }));
+        // A race with a swap is more likely to be skipped, so it never takes the place of one without.
+        partners.sort_by_key(|(.., swap)| !swap.is_empty());
         let mut specs = Vec::new();
-        for (other, first) in &partners {
+        for (other, first, swap) in &partners {
+            let start = if swap.is_empty() {
+                Start::Shared
+            } else {
+                Start::Swapped
+            };
             let routes = first.routes(second);
             let mut parts = [first.describe(second), second.describe(first)];
             parts.sort();
-            let is_alike = |([a, b], start): &Kind| {
-                *start != Start::BeforeSecond && [a.min(b), a.max(b)] == parts.each_ref()
+            let is_alike = |([a, b], earlier): &Kind| {
+                [Start::BeforeFirst, Start::Shared, start].contains(earlier)
+                    && [a.min(b), a.max(b)] == parts.each_ref()
             };
             let planned = self.planned.get(&routes);
             if !is_thorough && planned.is_some_and(|kinds| kinds.keys().any(is_alike)) {
@@ -315,7 +341,8 @@ impl Pairs {
             let proposal = Proposal {
                 test,
                 requests: [first, second],
-                start: Start::Shared,
+                start,
+                swap: swap.clone(),
                 known_turns: vec![first.first_turn(0), second_turn],
                 is_tentative: true,
             };
@@ -340,10 +367,13 @@ impl Pairs {
         if !owns(self.shard, &identity) {
             return None;
         }
+        let swap = proposal.swap;
         let (state, opponent) = match proposal.start {
-            Start::BeforeFirst => (first.state_for(second)?, Opponent::SameTest),
-            Start::BeforeSecond => (second.state_for(first)?, Opponent::SameTest),
-            Start::Shared => (second.state_for(first)?, Opponent::OtherTest),
+            Start::BeforeFirst => (first.state_for(second, &swap)?, Opponent::SameTest),
+            Start::BeforeSecond => (second.state_for(first, &swap)?, Opponent::SameTest),
+            Start::Shared | Start::Swapped => {
+                (second.state_for(first, &swap)?, Opponent::OtherTest)
+            }
         };
         let requests = [&first.request, &second.request];
         Some(RaceSpec {
@@ -352,7 +382,7 @@ impl Pairs {
             state,
             known_turns: proposal.known_turns,
             is_tentative: proposal.is_tentative,
-            swap: Default::default(),
+            swap,
         })
     }
 

@@ -1,8 +1,8 @@
 //! Finds the rows from which two different requests can start.
 //!
 //! Tests log in as they go, and each login has a random key. So rows count as equal if they differ only
-//! in their timestamps and in what no race compares, and a pair gets the sessions of both of its requests.
-//! Equality only selects the pairs: a race checks that each request behaves as it did in its test.
+//! in their timestamps, in [generated] values and in what no race compares. A pair gets the sessions of both
+//! of its requests. Equality only selects the pairs: a race checks that each request behaves as it did in its test.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 use rowlock_model::sql_text::Statement;
 use rowlock_oracle::tokens::{Token, rewrite_text};
+use rowlock_real::proxy::Swap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
+use super::super::generated;
 use super::super::state::State;
 use crate::Dialect;
 
@@ -52,39 +54,91 @@ impl<'a> Insert<'a> {
     }
 }
 
-/// Returns a hash of the schema, and of the values in the columns that races compare. Timestamps
-/// are left out, since a fixture that runs for each test creates new ones.
-pub(super) fn fingerprint(state: &State) -> u64 {
-    let mut hasher = Xxh3::new();
-    state.schema.hash(&mut hasher);
-    for table in &state.large {
-        table.fingerprint.hash(&mut hasher);
-    }
-    let known = &state.vocabulary;
-    let without_time = |token| matches!(token, Token::Timestamp(_)).then(String::new);
-    for insert in Insert::all(state).filter(|insert| !known.ignores_table(&insert.table)) {
-        insert.table.hash(&mut hasher);
-        let columns = insert.columns();
-        let is_ignored = |at: usize| {
-            let column = columns.get(at);
-            column.is_some_and(|column| known.ignores_column(&insert.table, column))
-        };
-        for row in insert.rows() {
-            for (at, value) in insert.statement.list(row.start + 1).into_iter().enumerate() {
-                if !is_ignored(at) {
-                    rewrite_text(insert.statement.text(value), &without_time).hash(&mut hasher);
-                }
+/// The values of a database in the columns that races compare. Timestamps are left out, since a fixture that
+/// runs for each test creates new ones.
+#[derive(Debug)]
+pub(super) struct Contents {
+    state: Arc<State>,
+    /// A hash of the schema and of the values, without the `words`.
+    fingerprint: u64,
+    /// The parts of strings that may have been generated.
+    words: Vec<String>,
+}
+
+impl Contents {
+    pub(super) fn of(state: &Arc<State>) -> Contents {
+        let mut hasher = Xxh3::new();
+        state.schema.hash(&mut hasher);
+        for table in &state.large {
+            table.fingerprint.hash(&mut hasher);
+        }
+        let known = &state.vocabulary;
+        let mut words = Vec::new();
+        for insert in Insert::all(state).filter(|insert| !known.ignores_table(&insert.table)) {
+            insert.table.hash(&mut hasher);
+            let columns = insert.columns();
+            let is_ignored = |at: usize| {
+                let column = columns.get(at);
+                column.is_some_and(|column| known.ignores_column(&insert.table, column))
+            };
+            let mut rows = Vec::from_iter(insert.rows().into_iter().map(|row| {
+                let values = insert.statement.list(row.start + 1).into_iter().enumerate();
+                let compared = values.filter(|(at, _)| !is_ignored(*at));
+                split_row(compared.map(|(_, value)| insert.statement.text(value)))
+            }));
+            // MySQL returns rows in the order of their keys, which may be random.
+            rows.sort_by_key(|(hash, _)| *hash);
+            for (hash, row_words) in rows {
+                hash.hash(&mut hasher);
+                words.extend(row_words);
             }
         }
+        Contents {
+            state: Arc::clone(state),
+            fingerprint: hasher.finish(),
+            words,
+        }
     }
-    hasher.finish()
+
+    /// Returns the swap that turns these contents into `other`, or `None` if they differ in more than generated
+    /// values. The swap is empty if they are equal.
+    pub(super) fn swap_to(&self, other: &Contents) -> Option<Swap> {
+        if self.fingerprint != other.fingerprint {
+            return None;
+        }
+        let words = self.words.iter().zip(&other.words);
+        let words = words.map(|(ours, theirs)| [ours.as_str(), theirs.as_str()]);
+        generated::swap(&words.collect(), |text| {
+            self.state.contains(text) && other.state.contains(text)
+        })
+    }
+}
+
+/// Divides the literals of a row into the words that may have been generated, and a hash of the rest.
+fn split_row<'a>(literals: impl Iterator<Item = &'a str>) -> (u64, Vec<String>) {
+    let without_time = |token| matches!(token, Token::Timestamp(_)).then(String::new);
+    let mut hasher = Xxh3::new();
+    let mut words = Vec::new();
+    for literal in literals {
+        let literal = rewrite_text(literal, &without_time);
+        // A swap changes neither numbers nor binary strings, such as `x'00'` and `E'\\x00'`.
+        let string = literal.trim_start_matches('E').strip_prefix('\'');
+        if string.is_some_and(|string| !string.starts_with('\\')) {
+            generated::take_words(&literal, &mut words).hash(&mut hasher);
+        } else {
+            literal.hash(&mut hasher);
+        }
+    }
+    (hasher.finish(), words)
 }
 
 /// Returns `base` with the further rows that `other` has in the ignored tables that `is_wanted` selects,
-/// such as that of the sessions. A row whose key is taken is left out.
+/// such as that of the sessions. A row whose key is taken is left out. `swap` turns the generated values of
+/// `other` into those of `base`.
 pub(super) fn with_sessions(
     base: &Arc<State>,
     other: &State,
+    swap: &Swap,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Arc<State> {
     if base.fingerprint == other.fingerprint || base.schema != other.schema {
@@ -102,8 +156,8 @@ pub(super) fn with_sessions(
     for insert in Insert::all(other).filter(is_wanted) {
         let target = insert.statement.text(1..insert.values + 1);
         for row in insert.rows() {
-            let row = insert.statement.text(row);
-            if !present.contains(&(insert.table.clone(), row)) {
+            let row = swap.apply(insert.statement.text(row));
+            if !present.contains(&(insert.table.clone(), &*row)) {
                 added += &match base.database {
                     Dialect::Postgres => format!("INSERT {target} {row} ON CONFLICT DO NOTHING;\n"),
                     _ => format!("INSERT IGNORE {target} {row};\n"),
@@ -133,6 +187,84 @@ mod tests {
         ))
     }
 
+    const UUIDS: [&str; 4] = [
+        "3f2b8c1e-9a4d-4e7f-b1c2-5d6e7f8a9b0c",
+        "c81d4e2a-07b3-4a96-8f5e-e2a1903b6d74",
+        "019b76da-a800-7000-8000-000000000001",
+        "019b76da-a800-7000-8000-000000000002",
+    ];
+
+    fn fingerprint(state: &Arc<State>) -> u64 {
+        Contents::of(state).fingerprint
+    }
+
+    /// Returns the swap between two tables, each of which has a row for each string.
+    fn swap(ours: &[&str], theirs: &[&str]) -> Option<Swap> {
+        let [ours, theirs] = [ours, theirs].map(|values| {
+            let rows = values.join("'), ('");
+            Contents::of(&state(&format!(
+                "INSERT INTO note (owner) VALUES ('{rows}');"
+            )))
+        });
+        ours.swap_to(&theirs)
+    }
+
+    #[test]
+    fn generated_values_are_swapped() {
+        let [a, b, c, d] = UUIDS;
+        for (ours, theirs) in [
+            (a, b),
+            (
+                &*format!("files/{a}/{c}.png"),
+                &*format!("files/{b}/{d}.png"),
+            ),
+            (
+                "md5$Xk2pQ9rTb4$9e107d9d372bb6826bd81d3542a419d6",
+                "md5$7hLm0ZwAc1$e4d909c290d0fb1ca068ffaddf22cbd0",
+            ),
+            ("key_live_q7Rz-2mKx9Pa", "key_live_B4nV8c_Lw1Ye"),
+        ] {
+            assert_eq!(
+                swap(&[ours, "x"], &["x", theirs]).unwrap().apply(ours),
+                theirs
+            );
+        }
+        let plain = swap(&[a], &[b]).unwrap().apply(&a.replace('-', ""));
+        assert_eq!(plain, b.replace('-', ""));
+        assert!(swap(&[a], &[a]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn values_with_a_meaning_are_not_swapped() {
+        for (ours, theirs) in [
+            ("awaiting_payment", "partial_refunded"),
+            ("AwaitingPayment", "PartialRefunded"),
+            ("1234567890.12", "9876543219.87"),
+            ("2026-01-01", "1999-12-30"),
+            ("eyJhIjoxLCJiYWxhbmNlIjoxfQ", "eyJhIjoyLCJiYWxhbmNlIjoyfQ"),
+            (r"\x9e107d9d372bb682", r"\xe4d909c290d0fb1c"),
+        ] {
+            assert_eq!(swap(&[ours], &[theirs]), None, "{ours}");
+        }
+    }
+
+    #[test]
+    fn rows_must_refer_to_each_other_in_the_same_way() {
+        let [a, b, c, d] = UUIDS;
+        assert!(swap(&[a, b, a], &[c, d, c]).is_some());
+        assert_eq!(swap(&[a, b, a], &[c, d, d]), None);
+        assert_eq!(swap(&[a, b], &[c, c]), None);
+        assert_eq!(swap(&[a, b], &[b, a]), None);
+    }
+
+    #[test]
+    fn an_added_session_refers_to_the_generated_values_of_the_base() {
+        let [a, b, ..] = UUIDS;
+        let other = rows(1, 1, &format!("('{a}')"));
+        let swap = swap(&[a], &[b]).unwrap();
+        assert!(with_sessions(&rows(1, 1, "('')"), &other, &swap, |_| true).contains(b));
+    }
+
     #[test]
     fn rows_are_equal_if_they_differ_only_in_what_is_ignored() {
         let first = fingerprint(&rows(1, 1, "('a')"));
@@ -156,8 +288,11 @@ mod tests {
         let base = rows(1, 1, "('a')");
         let other = rows(2, 2, "('a'),\n('b')");
         let added = "INSERT INTO \"session\" (\"key\") VALUES ('b') ON CONFLICT DO NOTHING;\n";
-        let both = with_sessions(&base, &other, |_| true);
+        let both = with_sessions(&base, &other, &Swap::default(), |_| true);
         assert_eq!(both.rows, base.rows.clone() + added);
-        assert_eq!(with_sessions(&base, &other, |_| false).rows, base.rows);
+        assert_eq!(
+            with_sessions(&base, &other, &Swap::default(), |_| false).rows,
+            base.rows
+        );
     }
 }

@@ -1,3 +1,4 @@
+import uuid
 from datetime import timedelta
 
 from django.db import models
@@ -11,6 +12,11 @@ class Town(models.Model):
 class Member(models.Model):
     points = models.IntegerField(default=0)
     notice = models.DurationField(default=timedelta(days=30))
+
+
+class Card(models.Model):
+    key = models.UUIDField(default=uuid.uuid4, unique=True)
+    stamps = models.IntegerField(default=0)
 
 
 class Code(models.Model):

@@ -5,7 +5,7 @@ from datetime import timedelta
 from django.test import TestCase, TransactionTestCase
 from django.utils import timezone
 
-from club.models import Code, Member, Town
+from club.models import Card, Code, Member, Town
 
 
 class Points(TestCase):
@@ -21,6 +21,17 @@ class Points(TestCase):
 
     def test_visit(self):
         self.client.post("/visit")
+
+
+class Cards(TestCase):
+    def setUp(self):
+        self.card = Card.objects.create()
+
+    def test_single(self):
+        self.client.post(f"/cards/{self.card.key}/single", {"lock": os.environ["CARD_LOCK"]})
+
+    def test_double(self):
+        self.client.post(f"/cards/{self.card.key}/double", {"lock": os.environ["CARD_LOCK"]})
 
 
 class Replica(TransactionTestCase):

@@ -1,15 +1,17 @@
 import tempfile
 import time
 import warnings
+import zlib
 from datetime import timedelta
 
+from django.core.cache import cache
 from django.db.models import F
 from django.db.models.functions import Now
 from django.http import HttpResponse
 from django.urls import path
 from django.utils import timezone
 
-from club.models import Code, Member, Town
+from club.models import Card, Code, Member, Town
 from club.runner import TOWNS
 
 
@@ -66,7 +68,21 @@ def renew(request):
     return HttpResponse()
 
 
+def stamp(request, key, count):
+    """Only requests whose `lock` gives the same name exclude each other."""
+    name = request.POST["lock"].format(key=key, hash=zlib.crc32(key.bytes))
+    if name and not cache.add(name, 1):
+        return HttpResponse(status=409)
+    card = Card.objects.get(key=key)
+    card.stamps += count
+    card.save()
+    cache.delete(name)
+    return HttpResponse()
+
+
 urlpatterns = [
+    path("cards/<uuid:key>/single", stamp, {"count": 1}),
+    path("cards/<uuid:key>/double", stamp, {"count": 2}),
     path("earn", earn),
     path("earn/receipt", earn_with_receipt),
     path("earn/replica", earn, {"alias": "replica"}),

@@ -1,0 +1,110 @@
+//! Matches the values that the fixtures of two tests have generated, such as UUIDs and password hashes.
+//!
+//! A request carries these values in its URL, its signed cookies and its memory, where they cannot be replaced.
+//! So a pair starts from the rows of one test, and a [`Swap`] shows the other request the values of its own test.
+
+mod locks;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use regex::{Captures, Regex};
+use rowlock_real::proxy::{Substitution, Swap};
+
+pub(super) use self::locks::may_lack_lock;
+
+/// The least number of random characters in a generated value. A swap replaces them wherever they occur, so they
+/// must not occur by chance.
+const RANDOM_LENGTH_MIN: usize = 8;
+
+/// A *word*, which is a part of a string that may have been generated. Its characters are those of hexadecimal
+/// numbers, Base64 and password hashes.
+static WORD: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = format!("[A-Za-z0-9+/_.$-]{{{RANDOM_LENGTH_MIN},}}");
+    Regex::new(&pattern).expect("the pattern is valid")
+});
+
+/// A UUID, with or without hyphens.
+static UUID: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern =
+        r"(?-u)[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|\b[[:xdigit:]]{32}\b";
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+/// Returns a text with the length of each [word](WORD) in its place, and appends those words to `words`.
+pub(super) fn take_words<'a>(text: &'a str, words: &mut Vec<String>) -> Cow<'a, str> {
+    WORD.replace_all(text, |found: &Captures<'_>| {
+        words.push(found[0].to_owned());
+        format!("\0{}\0", found[0].len())
+    })
+}
+
+/// Returns whether a text looks like random characters, and not like a name or a number.
+///
+/// In random hexadecimal or Base64 text, almost every second character is a digit after a letter, a letter after
+/// a digit, or a capital after a small letter. In a name such as `AwaitingReview2`, few are.
+fn looks_random(text: &str) -> bool {
+    let is_break = |pair: &&[u8]| {
+        pair.iter().all(u8::is_ascii_alphanumeric)
+            && (pair[0].is_ascii_digit() != pair[1].is_ascii_digit()
+                || pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase())
+    };
+    text.as_bytes().windows(2).filter(is_break).count() * 5 >= text.len()
+}
+
+/// Returns the generated parts of two different words of equal length, in each spelling that a program may send.
+/// Returns `None` if the words differ in something else.
+fn generated_parts(ours: &str, theirs: &str) -> Option<Vec<[String; 2]>> {
+    if !UUID.split(ours).eq(UUID.split(theirs)) {
+        return random_parts(ours, theirs).map(|parts| vec![parts]);
+    }
+    let [ours, theirs] = [ours, theirs].map(|word| {
+        UUID.find_iter(word)
+            .flat_map(|uuid| spellings(uuid.as_str()))
+    });
+    let different = ours.zip(theirs).filter(|(ours, theirs)| ours != theirs);
+    Some(different.map(Into::into).collect())
+}
+
+/// Returns a UUID without and with hyphens.
+fn spellings(uuid: &str) -> [String; 2] {
+    let plain = uuid.replace('-', "");
+    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|range| &plain[range]);
+    [groups.concat(), groups.join("-")]
+}
+
+/// Returns two words of equal length without their common start and end, such as the name of a hash function.
+/// Returns `None` unless the rest is random.
+fn random_parts(ours: &str, theirs: &str) -> Option<[String; 2]> {
+    let differs = |at: &usize| ours.as_bytes()[*at] != theirs.as_bytes()[*at];
+    let positions = Vec::from_iter((0..ours.len()).filter(differs));
+    let range = *positions.first()?..*positions.last()? + 1;
+    let parts = [ours, theirs].map(|word| word[range.clone()].to_owned());
+    // Independent random values differ almost everywhere, unlike two encodings of similar data.
+    let is_independent = positions.len() * 3 >= range.len() * 2;
+    (range.len() >= RANDOM_LENGTH_MIN && is_independent && looks_random(&parts.concat()))
+        .then_some(parts)
+}
+
+/// Returns the swap that turns each word of one test into the corresponding word of another test. The two words
+/// of each pair must have the same length. `is_common` tells whether the databases of both tests contain a text.
+///
+/// Returns `None` if the tests differ in more than generated values. A value that both databases contain has not
+/// been generated: it may be the fixed key of a status, for example.
+pub(super) fn swap(words: &BTreeSet<[&str; 2]>, is_common: impl Fn(&str) -> bool) -> Option<Swap> {
+    let mut counterparts = BTreeMap::new();
+    for [ours, theirs] in words.iter().filter(|[ours, theirs]| ours != theirs) {
+        let parts = generated_parts(ours, theirs)?;
+        counterparts.extend(parts.into_iter().map(<(String, String)>::from));
+    }
+    let substitutions = counterparts.iter().map(|(ours, theirs)| {
+        Substitution::exact(ours, theirs).filter(|_| !is_common(ours) && !is_common(theirs))
+    });
+    let swap: Swap = substitutions.collect::<Option<_>>()?;
+    // This fails if a value has two counterparts, as when a row refers to another parent in each test.
+    let is_complete = words
+        .iter()
+        .all(|[ours, theirs]| swap.apply(ours) == *theirs);
+    is_complete.then_some(swap)
+}
