@@ -13,6 +13,7 @@ mod diff;
 mod dump;
 mod extensions;
 mod fallback;
+mod generated;
 mod limit;
 mod notes;
 mod passes;
