@@ -35,7 +35,7 @@ from django.urls import get_resolver
 
 from rowlock import _django
 from rowlock._drivers import vendor_of
-from rowlock._scan import cache
+from rowlock._scan import cache, django_cache
 from rowlock._scan.calls import Call
 from rowlock._scan.guard import guard, text_of
 from rowlock._scan.paused import BODY_BYTES_MAX, report
@@ -282,7 +282,7 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
-    if cache.is_sending():
+    if django_cache.is_sending():
         return
     text = sql if isinstance(sql, str) else text_of(sql, repr)
     if request := record(text + " FOR UPDATE" if _has_omitted_lock(cursor) else text):
@@ -337,7 +337,7 @@ class _Orm(Database):
         if session.is_noting or not settings.configured or not call.is_wanted:
             return
         # By its first write, the call may have taken a lock in the cache.
-        self._cached = call, cache.entries(self.query)
+        self._cached = call, django_cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -440,8 +440,8 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        cached = self._cached[1] if request is self._cached[0] else cache.entries(self.query)
-        return {"setup": cache.setup(target), "rows": cache.rows(cached, clock())}
+        cached = self._cached[1] if request is self._cached[0] else django_cache.entries(self.query)
+        return cache.additions(target, cached, clock())
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         # A traceback should not end in this module.
@@ -457,7 +457,7 @@ class _Orm(Database):
         settings.DEBUG_PROPAGATE_EXCEPTIONS, settings.ADMINS = False, []
         got_request_exception.connect(_print_exception)
         _report_effects()
-        cache.install()
+        django_cache.install(target)
         # Every run begins with `_django.redirect`, whose new connections have no atomic blocks.
         return lambda: None
 
