@@ -284,3 +284,22 @@ def test_a_run_saves_an_object_that_the_test_supplies(monkeypatch, commits):
         adapter.finish(commits)
         assert session.get(Counter, 1).value == (7 if commits else 5)
     engine.dispose()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("on", ["postgres", "mysql"])
+def test_requests_and_calls_share_the_caches_of_cachelib(tmp_path, on):
+    programs(on)
+    _, objects, _ = run_scan(tmp_path, "cache_suite.py", "--rowlock-fixes=never", on=on)
+
+    def routes(kind):
+        return {tuple(sorted(set(each["routes"]))) for each in objects if each["type"] == kind}
+
+    assert routes("finding") == {("POST /flagged",), ("call cached.flagged_job",)}
+    assert routes("raced") >= {
+        ("POST /locked",),
+        ("POST /also-locked",),
+        ("POST /also-locked", "POST /locked"),
+        ("POST /counted",),
+        ("call cached.locked_job",),
+    }

@@ -74,6 +74,15 @@ def load_driver(database: str, is_async: bool) -> None:
         engine.connect()
 
 
+def connect_directly() -> Any:
+    """Returns a synchronous driver's connection to Rowlock's server, which no listener sees."""
+    url = import_module("sqlalchemy.engine").make_url(os.environ["DATABASE_URL"])
+    vendor = vendor_of(url.drivername)
+    engine = _create(vendor, _DRIVERS[vendor, False], url)
+    arguments, keywords = engine.dialect.create_connect_args(engine.url)
+    return engine.dialect.connect(*arguments, **keywords)
+
+
 def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
     sqlalchemy = import_module("sqlalchemy")
     engine_class = sqlalchemy.engine.Engine

@@ -25,6 +25,7 @@ _ADAPTERS = {
     "wsgi": "flask",
     "asgi": "starlette",
     "jinja": "jinja2",
+    "cachelib": "cachelib",
 }
 
 _CALLS = "calls.json"

@@ -20,7 +20,7 @@ from importlib import import_module
 from typing import Any, TypeVar
 
 from rowlock import _sqlalchemy
-from rowlock._scan import recorder
+from rowlock._scan import cachelib, recorder
 from rowlock._scan.calls import Call
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import (
@@ -42,6 +42,11 @@ _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sql
 _MIXED_CHANGES = (
     "it saves changes that the test has not flushed, along with its own",
     "flush the session before the request",
+)
+
+_UNSHARED_CACHE = (
+    "The requests did not share the caches of cachelib, so a lock in one had no effect. To share "
+    "them, install a synchronous driver, such as psycopg or PyMySQL."
 )
 
 # In a fork, the sessions and connections that the test has lent to the application.
@@ -78,8 +83,10 @@ class _Adapter(Database):
         # The changes that the test has left unflushed, by the key of its session.
         self._unflushed: dict[int, dict[Any, object]] = {}
         self._is_flushing_for_test = False
+        self._caches = cachelib.Snapshot()
 
     def defers(self, request: Request) -> bool:
+        self._caches = cachelib.Snapshot()
         self._request, self._address, self._is_flushing_for_test = request, None, False
         self._unflushed = {
             session.hash_key: changes for session in _sessions() if (changes := _changes(session))
@@ -287,6 +294,17 @@ class _Adapter(Database):
         rows = self.query("SELECT sql FROM sqlite_master WHERE type = 'table'")
         return any(str(sql).split() == words for (sql,) in rows)
 
+    def overrides(self) -> object:
+        return self._caches.identity()
+
+    def additions(self, target: str, request: Request) -> dict[str, str]:
+        if not cachelib.is_used():
+            return {}
+        if _load_driver(target, is_async=False):
+            recorder.session.notes.add(_UNSHARED_CACHE)
+            return {}
+        return self._caches.additions(target, request)
+
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         self._request, self._unflushed = None, {}
         with contextlib.suppress(Exception):
@@ -300,6 +318,7 @@ class _Adapter(Database):
         connections = [each for each in connections if getattr(each, "_dbapi_connection", None)]
         _free_sessions(connections)
         redirect = _sqlalchemy.prepare(target, preloads=True)
+        cachelib.share(target, request, _sqlalchemy.connect_directly)
 
         def start() -> None:
             redirect()

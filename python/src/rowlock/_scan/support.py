@@ -18,6 +18,7 @@ _SUPPORTED = {
     "flask": ("Flask", (2, 0)),
     "starlette": ("Starlette", (0, 14)),
     "jinja2": ("Jinja", (2, 0)),
+    "cachelib": ("cachelib", (0, 1)),
 }
 
 # These only name the library in a message. One that builds on another precedes it.

@@ -1,0 +1,225 @@
+"""The adapter for cachelib, and so for Flask-Caching. A race uses the table of `cache` instead.
+
+A *local* cache is a ``SimpleCache`` or a ``NullCache``, which tests use in place of a server. It
+has no address from which two requests could tell that they mean the same cache, so `Snapshot`
+gives it a name.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import pickle
+import sys
+import weakref
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from importlib import import_module
+from os import getpid
+from typing import Any
+
+from rowlock._scan import cache, sources
+from rowlock._scan.guard import guard
+from rowlock._scan.recorder import Request, clock
+from rowlock._sqlalchemy import instances
+
+_SIMPLE = "cachelib.simple", "SimpleCache"
+_LOCAL = _SIMPLE, ("cachelib.base", "NullCache"), ("flask_caching.backends.nullcache", "NullCache")
+_FILES = "cachelib.file", "FileSystemCache"
+_FLASK = "flask_caching.backends.base", "BaseCache"
+
+# The local caches, by a serial number that is unique in this process. It is a string, for JSON.
+_local: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
+_serials = map(str, itertools.count())
+
+
+def install() -> None:
+    """Keeps a list of the local caches, so that no request has to search the memory for them."""
+    for each in instances("cachelib", "BaseCache"):
+        _track(each)
+    base = import_module("cachelib").BaseCache
+    initialize = base.__init__
+
+    @functools.wraps(initialize)
+    def initialize_and_track(backend: Any, *arguments: Any, **keywords: Any) -> None:
+        with guard:
+            _track(backend)
+        initialize(backend, *arguments, **keywords)
+
+    base.__init__ = initialize_and_track
+
+
+def is_used() -> bool:
+    return "cachelib" in sys.modules
+
+
+def _track(backend: object) -> None:
+    if any(sources.inherits(type(backend), *each) for each in _LOCAL) and not _serial(backend):
+        _local[next(_serials)] = backend
+
+
+def _serial(backend: object) -> str | None:
+    return next((serial for serial, each in _local.items() if each is backend), None)
+
+
+class Snapshot:
+    """The local caches before a request. By its first statement, it may have taken a lock there."""
+
+    def __init__(self) -> None:
+        self._contents = {
+            serial: dict(vars(each).get("_cache", ())) for serial, each in _local.items()
+        }
+
+    @functools.cached_property
+    def _names(self) -> dict[str, str]:
+        """The name of the store of each cache that the request may use, by its serial number.
+
+        Tests often create an application each, and their requests must still share a lock. So a
+        cache of Flask-Caching is named after its position in the current application, and those of
+        other applications are left out. Any other cache is named after its serial number.
+        """
+        flask = sys.modules.get("flask")
+        own = flask and flask.has_app_context() and flask.current_app.extensions.get("cache")
+        backends = list(own.values()) if isinstance(own, dict) else []
+        names = {}
+        for serial, each in _local.items():
+            if each in backends:
+                names[serial] = f"flask:{backends.index(each)}"
+            elif not (backends and sources.inherits(type(each), *_FLASK)):
+                names[serial] = serial
+        return names
+
+    def identity(self) -> object:
+        """Returns a value that is equal for two requests if they agree on the names of the stores.
+
+        Two tests that create a plain ``SimpleCache`` each do not agree. If their requests were
+        raced together, both would get the same lock.
+        """
+        serials = [int(serial) for serial, name in self._names.items() if name == serial]
+        return (getpid(), max(serials)) if serials else None
+
+    def additions(self, target: str, request: Request) -> dict[str, str]:
+        """Implements `Database.additions`, and leaves the names of the stores for `share`."""
+        request.hints["stores"] = self._names
+        return cache.additions(target, self._entries(), clock())
+
+    def _entries(self) -> Iterator[cache.Entry]:
+        for serial, backend in list(_local.items()):
+            if name := self._names.get(serial):
+                for key, (expiry, data) in self._contents.get(serial, {}).items():
+                    # cachelib stores None for a value that it could not serialize.
+                    if data is not None:
+                        yield name, str(key), _pickled(backend, data), expiry or None
+
+
+def _pickled(backend: Any, data: bytes) -> bytes:
+    """Converts a stored value. A pickle is not loaded, as that runs the application's code."""
+    serializer = getattr(backend, "serializer", pickle)
+    if (
+        serializer is pickle
+        or type(serializer) is sys.modules["cachelib.serializers"].SimpleSerializer
+    ):
+        return data
+    return pickle.dumps(serializer.loads(data))
+
+
+def share(target: str, request: Request, connect: Callable[[], Any]) -> None:
+    """Makes the backends use the table, if the request has one. Call it in the paused fork."""
+    if "stores" not in request.hints:
+        return
+    _Shared.connection, _Shared.names = cache.Connection(target, connect), request.hints["stores"]
+    base = import_module("cachelib").BaseCache
+    # The base class implements these with the methods for one key.
+    methods = {
+        name: vars(base)[name] for name in ("get_many", "get_dict", "set_many", "delete_many")
+    }
+    methods["unlink"] = base.delete_many
+    for backend in _backends():
+        for name, method in {**methods, **vars(_Shared)}.items():
+            if callable(method) and not name.startswith("__"):
+                setattr(backend, name, method)
+
+
+def _backends() -> set[type]:
+    """Returns the classes whose methods a race replaces.
+
+    An application's own backend keeps its methods, which may add a prefix or use the database.
+    So does ``FileSystemCache``, since the requests of a race already share their files.
+    """
+    kinds = [import_module("cachelib").BaseCache]
+    for each in kinds:
+        kinds += each.__subclasses__()
+    return {
+        each
+        for each in kinds
+        if sources.is_in(each.__module__, ("cachelib", "flask_caching"))
+        and each.__name__ != "BaseCache"
+        and not sources.inherits(each, *_FILES)
+    }
+
+
+class _Shared:
+    """The methods that the backends have in a race."""
+
+    connection: cache.Connection
+    names: dict[str, str]
+
+    def add(self, key: object, value: object, timeout: Any = None) -> bool:
+        if _is_over(self, timeout):
+            return not _Shared.has(self, key)
+        return _store(self).add(str(key), value)
+
+    def set(self, key: object, value: object, timeout: Any = None) -> bool:
+        if _is_over(self, timeout):
+            _store(self).delete(str(key))
+        else:
+            _store(self).set(str(key), value)
+        return True
+
+    def get(self, key: object) -> Any:
+        return _store(self).get(str(key))
+
+    def has(self, key: object) -> bool:
+        missing = object()
+        return _store(self).get(str(key), missing) is not missing
+
+    def delete(self, key: object) -> bool:
+        return _store(self).delete(str(key))
+
+    def inc(self, key: object, delta: int = 1) -> int:
+        """Is atomic, as in Redis. A missing key counts as 0."""
+        store, key = _store(self), str(key)
+        if (total := store.increment(key, delta)) is not None:
+            return total
+        if store.add(key, delta):
+            return delta
+        # Another request may have added the key between those two statements.
+        if (total := store.increment(key, delta)) is not None:
+            return total
+        # The key is gone again, or has a value such as a float, which Redis could not increment.
+        value: int = (store.get(key) or 0) + delta
+        store.set(key, value)
+        return value
+
+    def dec(self, key: object, delta: int = 1) -> int:
+        return _Shared.inc(self, key, -delta)
+
+    def clear(self) -> bool:
+        _store(self).clear()
+        return True
+
+
+def _store(backend: object) -> cache.Store:
+    if serial := _serial(backend):
+        name = _Shared.names.get(serial, serial)
+    else:
+        prefix = getattr(backend, "key_prefix", "")
+        name = f"{type(backend).__name__}:{prefix() if callable(prefix) else prefix}"
+    return cache.Store(_Shared.connection, name)
+
+
+def _is_over(backend: Any, timeout: float | timedelta | None) -> bool:
+    """Returns whether an entry expires at once. With 0 it never does, nor with -1 in Redis."""
+    timeout = backend.default_timeout if timeout is None else timeout
+    seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    return sources.inherits(type(backend), *_SIMPLE) and seconds < 0
