@@ -55,9 +55,9 @@ def locked_job():
 
 def flagged_job():
     if not plain.has("flag"):
+        plain.set("flag", True)
         with engine.begin() as connection:
             connection.execute(trials.insert().values(name="kim"))
-        plain.set("flag", True)
 
 
 def create_app(backend):
