@@ -37,7 +37,7 @@ from django.utils.module_loading import import_string
 
 from rowlock import _django
 from rowlock._drivers import vendor_of
-from rowlock._scan import cache, calls, locks
+from rowlock._scan import cache, calls, django_cache, locks
 from rowlock._scan.answers import MissingRow
 from rowlock._scan.calls import Call
 from rowlock._scan.django_arguments import Arguments
@@ -307,7 +307,7 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
-    if cache.is_sending():
+    if django_cache.is_sending():
         return
     text = _text(cursor, sql, sys._getframe(2))
     if request := record(text, lambda: _transaction(cursor.db)):
@@ -379,7 +379,7 @@ class _Orm(Database):
             return
         self._arguments = Arguments(call.objects())
         # By its first write, the call may have taken a lock in the cache.
-        self._cached = call, cache.entries(self.query)
+        self._cached = call, django_cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -490,8 +490,8 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        cached = self._cached[1] if request is self._cached[0] else cache.entries(self.query)
-        return {"setup": cache.setup(target), "rows": cache.rows(cached, clock())}
+        cached = self._cached[1] if request is self._cached[0] else django_cache.entries(self.query)
+        return cache.additions(target, cached, clock())
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         # A traceback should not end in this module.
@@ -507,7 +507,7 @@ class _Orm(Database):
         settings.DEBUG_PROPAGATE_EXCEPTIONS, settings.ADMINS = False, []
         got_request_exception.connect(_print_exception)
         _report_effects()
-        cache.install()
+        django_cache.install(target)
         # Every run begins with `_django.redirect`, whose new connections have no atomic blocks.
         return lambda: None
 
