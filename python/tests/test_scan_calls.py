@@ -168,16 +168,17 @@ def test_the_direct_call_of_a_locked_function_is_no_caller_without_a_lock():
     assert locks.always_locked(visits | {("outer", "", False)}) == set()
 
 
-def test_an_entry_of_a_cache_is_a_lock_until_it_is_deleted(shop, record, monkeypatch):
+@pytest.mark.parametrize("method", ["delete", "incr"])
+def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, monkeypatch, method):
     monkeypatch.setattr(recorder.session, "is_noting", True)
-    cache = type("Cache", (), {"add": lambda *_: True, "delete": lambda *_: None})()
+    cache = type("Cache", (), {"add": lambda *_: True, method: lambda *_: None})()
     recorder.observe_locks(type(cache))
 
     def test():
         with recorder.Request("POST", "/"):
             cache.add("lock", 1)
             shop._private()
-            cache.delete("lock")
+            getattr(cache, method)("lock")
             shop.write()
 
     [request] = record(test).requests

@@ -20,7 +20,7 @@ from typing import Any
 
 from rowlock._scan import cache, sources
 from rowlock._scan.guard import guard
-from rowlock._scan.recorder import Request, clock
+from rowlock._scan.recorder import Request, clock, observe_locks
 from rowlock._sqlalchemy import instances
 
 _SIMPLE = "cachelib.simple", "SimpleCache"
@@ -49,6 +49,8 @@ def install() -> None:
         initialize(backend, *arguments, **keywords)
 
     base.__init__ = initialize_and_track
+    for backend in {*_backends(), import_module("cachelib").FileSystemCache}:
+        observe_locks(backend)
 
 
 def is_used() -> bool:

@@ -525,10 +525,13 @@ def may_write(sql: str) -> bool:
 
 
 def observe_locks(backend: Any) -> None:
-    """Makes a successful ``add`` to a class of caches count as a lock, until its ``delete``."""
+    """Makes a successful ``add`` to a class of caches count as a lock, until its ``delete``.
+
+    An entry that the request goes on to increment is a counter, such as that of a rate limit.
+    """
     if not session.is_noting:
         return
-    add, delete = backend.add, backend.delete
+    add = backend.add
 
     @functools.wraps(add)
     def add_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
@@ -540,14 +543,19 @@ def observe_locks(backend: Any) -> None:
                 request.locks.take(text_of(key), locks.until_the_end, request.stack())
         return result
 
-    @functools.wraps(delete)
-    def delete_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
-        with guard:
-            for request in list(session.running):
-                request.locks.release(text_of(key))
-        return delete(cache, key, *arguments, **keywords)
+    def releasing(method: Any) -> Any:
+        @functools.wraps(method)
+        def call_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
+            with guard:
+                for request in list(session.running):
+                    request.locks.release(text_of(key))
+            return method(cache, key, *arguments, **keywords)
 
-    backend.add, backend.delete = add_and_note, delete_and_note
+        return call_and_note
+
+    backend.add = add_and_note
+    for name in {"delete", "inc", "incr"}.intersection(dir(backend)):
+        setattr(backend, name, releasing(getattr(backend, name)))
 
 
 def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> Request | None:
