@@ -147,7 +147,7 @@ impl Basis {
                 Vec::from_iter(replacements.iter().map(Replacement::describe)).join(", ")
             )),
             Opponent::OtherTest => sentences.push(format!(
-                "The {noun}s come from separate tests, which start from equal rows."
+                "The {noun}s come from separate tests, whose rows differ at most in generated values."
             )),
         }
         sentences
