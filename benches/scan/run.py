@@ -81,15 +81,14 @@ def test_results(junit: Path) -> dict[str, list[str]]:
 class Project:
     """An installed project. Its logs and reports go to a folder in its directory of the cache."""
 
-    def __init__(self, name: str, settings: dict[str, Any], options: argparse.Namespace) -> None:
+    def __init__(self, work: Path, settings: dict[str, Any], options: argparse.Namespace) -> None:
+        """`work` is where commands run. Its parent is the project's directory of the cache."""
         self.settings = settings
         self.options = options
-        self.directory = options.cache.resolve() / name
-        self.work = install(name, settings, self.directory)
+        self.directory = work.parent
+        self.work = work
         self.results = self.directory / options.results
         self.results.mkdir(exist_ok=True)
-        for earlier in self.results.iterdir():
-            earlier.unlink()
         own_paths = [self.work / path for path in settings.get("python-path", [])]
         self.environment = {
             **os.environ,
@@ -231,17 +230,24 @@ def print_row(name: str, cells: dict[str, Any]) -> None:
     print(line, flush=True)
 
 
-def parse_arguments(names: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
+def common_parser(description: str) -> argparse.ArgumentParser:
+    """Returns a parser of the options that this script shares with guards.py."""
+    parser = argparse.ArgumentParser(description=description)
     add = parser.add_argument
-    add("projects", nargs="*", metavar="PROJECT", help=f"{', '.join(names)}; by default, all")
     add("--rowlock", type=Path, default=ROOT / "target/release/rowlock", help="the executable")
     add("--package", type=Path, default=ROOT / "python/src", help="Rowlock's Python package")
     add("--cache", type=Path, default=ROOT / "target/scan-benchmark", help="where to install")
     add("--results", default="results", metavar="NAME", help="each project's folder of reports")
+    add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
+    return parser
+
+
+def parse_arguments(names: list[str]) -> argparse.Namespace:
+    parser = common_parser(__doc__)
+    add = parser.add_argument
+    add("projects", nargs="*", metavar="PROJECT", help=f"{', '.join(names)}; by default, all")
     add("--fixes", choices=["never", "auto"], default="never", help="whether to check fixes")
     add("--max-time", default="3min", help="the budget of the races in a project outside Python")
-    add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
     add("--store", action="store_true", help="write the counts to counts.json")
     options = parser.parse_args()
     for name in set(options.projects) - set(names):
@@ -265,7 +271,10 @@ def main() -> int:
     print_row("project", COLUMNS)
     for name in options.projects or projects:
         try:
-            project = Project(name, projects[name], options)
+            work = install(name, projects[name], options.cache.resolve() / name)
+            project = Project(work, projects[name], options)
+            for earlier in project.results.iterdir():
+                earlier.unlink()
             has_tests = "pytest" in project.settings
             results[name] = project.scan_tests() if has_tests else project.scan_traffic()
         except (Failure, OSError, subprocess.CalledProcessError) as error:
