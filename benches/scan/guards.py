@@ -21,7 +21,11 @@ def editable_copy(name: str, settings: Object, options: argparse.Namespace) -> I
     cache = options.cache.resolve()
     cache.mkdir(parents=True, exist_ok=True)
     with open(cache / f"{name}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"{name}: waiting for another run", file=sys.stderr)
+            fcntl.flock(lock, fcntl.LOCK_EX)
         original = install(name, settings, cache / name)
         # A run that is killed must not leave its edit for the next run.
         work = original.with_name("copy")
