@@ -13,6 +13,7 @@ use regex::{Captures, Regex};
 use rowlock_real::proxy::{Substitution, Swap};
 
 pub(super) use self::locks::may_lack_lock;
+use super::rival::keep_secret;
 
 /// The least number of random characters in a generated value. A swap replaces them wherever they occur, so they
 /// must not occur by chance.
@@ -107,4 +108,33 @@ pub(super) fn swap(words: &BTreeSet<[&str; 2]>, is_common: impl Fn(&str) -> bool
         .iter()
         .all(|[ours, theirs]| swap.apply(ours) == *theirs);
     is_complete.then_some(swap)
+}
+
+/// Has the counterpart of each secret in the `rows` of one test masked. The other test may never have sent its own
+/// token, so nothing else shows that this is one.
+pub(super) fn keep_secrets(rows: &str, swap: &Swap) {
+    for word in WORD.find_iter(rows).take_while(|_| !swap.is_empty()) {
+        let counterpart = swap.apply(word.as_str());
+        if counterpart != word.as_str() {
+            keep_secret(word.as_str(), &counterpart);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::redact;
+
+    use super::*;
+
+    #[test]
+    fn the_counterpart_of_a_secret_is_masked() {
+        let [ours, theirs] = ["7f3a9c1e5b8d2f60a4c7", "c2e81b6d40f9a3751d8e"];
+        redact::remember(|secrets| secrets.add_field("token", ours));
+        keep_secrets(
+            &format!("(1, '{ours}')"),
+            &swap(&[[ours, theirs]].into(), |_| false).unwrap(),
+        );
+        assert_ne!(redact::mask(theirs), theirs);
+    }
 }

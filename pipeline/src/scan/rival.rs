@@ -12,7 +12,7 @@ use rowlock_model::{Row, Value, redact};
 use rowlock_oracle::{KnownTurn, TurnPosition, compared_columns};
 use rowlock_real::proxy::Swap;
 use rowlock_real::search::ProbedTurn;
-use rowlock_reports::scan::{Opponent, Replacement};
+use rowlock_reports::scan::Opponent;
 
 pub(super) use self::values::carried;
 use self::values::{Known, has_string};
@@ -75,7 +75,9 @@ fn with_rival(probe: &ProbeSpec, twice: &Probed, changes: &[TableChange]) -> Opt
     let state = &probe.spec.state;
     let known = Known::new(&twice.initial, &state.schema, state.database);
     let (swap, replacements) = values::choose(&probe.values, changes, &known);
-    replacements.iter().for_each(keep_secret);
+    replacements
+        .iter()
+        .for_each(|each| keep_secret(&each.value, &each.substitute));
     let mut spec = RaceSpec {
         swap,
         ..probe.spec.clone()
@@ -84,10 +86,10 @@ fn with_rival(probe: &ProbeSpec, twice: &Probed, changes: &[TableChange]) -> Opt
     (!spec.swap.is_empty()).then_some(spec)
 }
 
-/// Has the substitute of a secret masked too, since it reveals all of that but one character.
-fn keep_secret(replacement: &Replacement) {
-    if redact::mask(&replacement.value) != replacement.value {
-        redact::remember(|secrets| secrets.add_field("password", &replacement.substitute));
+/// Has the substitute of a secret masked too. That of a rival reveals all of the secret but one character.
+pub(super) fn keep_secret(value: &str, substitute: &str) {
+    if redact::mask(value) != value {
+        redact::remember(|secrets| secrets.add_field("password", substitute));
     }
 }
 

@@ -16,6 +16,7 @@ use rowlock_reports::scan::{Opponent, Race};
 
 use super::super::ScanOptions;
 use super::super::capture::Origin;
+use super::super::generated::keep_secrets;
 use super::super::shape::Usage;
 use super::super::spec::RaceSpec;
 use super::super::state::State;
@@ -368,6 +369,7 @@ impl Pairs {
             return None;
         }
         let swap = proposal.swap;
+        keep_secrets(&first.request.replay.as_ref().ok()?.state.rows, &swap);
         let (state, opponent) = match proposal.start {
             Start::BeforeFirst => (first.state_for(second, &swap)?, Opponent::SameTest),
             Start::BeforeSecond => (second.state_for(first, &swap)?, Opponent::SameTest),
