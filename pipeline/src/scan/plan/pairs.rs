@@ -226,7 +226,10 @@ impl Pairs {
             self.kept.retain(|old| {
                 old.identity != new.identity
                     || old.candidate.request.environment != new.candidate.request.environment
-                    || old.rows.swap_to(&new.rows).is_none()
+                    || old
+                        .rows
+                        .swap_to(&new.rows)
+                        .is_none_or(|swap| !swap.is_empty())
             });
             let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
             if let Some(oldest) = alike.rev().nth(KEPT_ALIKE_MAX - 1) {
@@ -273,8 +276,9 @@ impl Pairs {
                 start: Start::BeforeFirst,
                 swap: Swap::default(),
                 known_turns: vec![first.first_turn(0), next_turn],
-                // A request between the two may have affected the second.
-                is_tentative: distance > 0 || may_depend,
+                // A request between the two may have affected the second. Between two direct calls, the test
+                // itself often creates the rows that the second one gets.
+                is_tentative: distance > 0 || may_depend || second.request.is_call(),
             };
             specs.extend(self.admit(from_first, limit));
             let has_one_state = matches!((&first.request.replay, &second.request.replay),

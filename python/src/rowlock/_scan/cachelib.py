@@ -67,7 +67,7 @@ def _serial(backend: object) -> str | None:
 
 
 class Snapshot:
-    """The local caches before a request. By its first statement, it may have taken a lock there."""
+    """The local caches when a request starts. It may take a lock before its first statement."""
 
     def __init__(self) -> None:
         self._contents = {
