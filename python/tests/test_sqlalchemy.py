@@ -1,10 +1,11 @@
 """Checks that the fixture rebinds the engines of SQLAlchemy."""
 
 import asyncio
+import contextlib
 
 import psycopg
 import pytest
-from sqlalchemy import create_engine, make_url, text
+from sqlalchemy import create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 from test_explorer import INCREMENT, LOST_UPDATE, two
@@ -84,3 +85,16 @@ def test_a_new_engine_for_another_database_is_replaced(rowlock, tmp_path, real_f
     url = f"sqlite:///{tmp_path}/own.db"
     two(rowlock, lambda: increment(create_engine(url, echo=False))).assert_holds()
     assert not (tmp_path / "own.db").exists()
+
+
+def test_an_engine_for_another_database_keeps_its_translation_of_errors(rowlock):
+    engine = create_engine("sqlite://")
+    event.listen(engine, "handle_error", lambda _: FileExistsError(), retval=True)
+
+    def add_tag():
+        with contextlib.suppress(FileExistsError), engine.begin() as connection:
+            if not connection.exec_driver_sql("SELECT id FROM tag").first():
+                connection.exec_driver_sql("INSERT INTO tag VALUES (1)")
+
+    rowlock.setup("CREATE TABLE tag (id int PRIMARY KEY)")
+    rowlock.process(add_tag, count=2).assert_holds()

@@ -169,6 +169,12 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
     if not _is_for(engine.dialect, vendor):
         drivers = _DRIVERS[vendor, engine.dialect.is_async]
         fresh = _substitutes.get(engine) or _create(vendor, drivers, url)
+        # Since version 2.0, these belong to the dialect. A library may use one to raise its own
+        # exception for a duplicate key, which is then the one that the application catches.
+        if handlers := getattr(engine.dialect.dispatch, "handle_error", None):
+            event = import_module("sqlalchemy.event")
+            for handler in handlers.listeners:
+                event.listen(fresh.dialect, "handle_error", handler, retval=True)
         engine.dialect, engine.pool = fresh.dialect, fresh.pool
         engine.url = url.set(drivername=fresh.url.drivername)
         return
