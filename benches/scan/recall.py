@@ -49,6 +49,7 @@ class Outcome(Enum):
 
     RIGHT_LINE = "found, right line"
     FOUND = "found, not at its line"
+    OLD_LINE = "new race at an old line"
     NOTHING_NEW = "missed, no new finding"
     NO_FINDING = "missed, no finding"
     FAILED = "not scanned"
@@ -99,7 +100,14 @@ def score(guard: Guard, edited: list[Object], unchanged: list[Object]) -> Outcom
     new = [each for each in findings(edited) if not any(repeats(each, old) for old in known)]
     if any(blames(finding, guard) for finding in new):
         return Outcome.RIGHT_LINE
-    return Outcome.FOUND if new else Outcome.NOTHING_NEW
+    if new:
+        return Outcome.FOUND
+    # A report has one finding for each rule and line, so an old finding can absorb a new race.
+    at_guard = [finding for finding in findings(edited) if blames(finding, guard)]
+    routes = [name for each in at_guard for name in each["routes"] + each["other_routes"]]
+    single = (name for name in routes if len(name.split()) == 2)
+    is_new = any(not any(has_route(old, route) for old in known) for route in single)
+    return Outcome.OLD_LINE if is_new else Outcome.NOTHING_NEW
 
 
 def totals(results: list[tuple[Guard, Outcome]]) -> list[str]:
@@ -113,4 +121,6 @@ def totals(results: list[tuple[Guard, Outcome]]) -> list[str]:
         right = outcomes.count(Outcome.RIGHT_LINE)
         found = right + outcomes.count(Outcome.FOUND)
         lines.append(f"{title}: {found} of {len(outcomes)} found, {right} with the right line")
+        if absorbed := outcomes.count(Outcome.OLD_LINE):
+            lines[-1] += f"; {absorbed} more with a new race at the line of an old finding"
     return lines

@@ -52,6 +52,7 @@ def test_the_level_and_the_lines_decide_the_outcome(edited, expected):
     ("old", "expected"),
     [
         (finding(place(3), kind="differs"), Outcome.NOTHING_NEW),
+        (finding(place(3), routes=["POST /sell"]), Outcome.OLD_LINE),
         (finding(place(9)), Outcome.NOTHING_NEW),
         (
             finding(place(9), routes=["POST /sell"], other_routes=["POST /buy with GET /"]),
@@ -77,7 +78,8 @@ def test_groups_are_counted_separately():
     results.append((replace(GUARD, group="additional"), Outcome.FOUND))
     results.append((replace(GUARD, expected="logic"), Outcome.NO_FINDING))
     assert recall.totals(results) == [
-        "initial guards: 2 of 5 found, 1 with the right line",
+        "initial guards: 2 of 6 found, 1 with the right line; "
+        "1 more with a new race at the line of an old finding",
         "additional guards: 1 of 1 found, 0 with the right line",
         "guards without a race: 0 of 1 found, 0 with the right line",
     ]
