@@ -277,7 +277,7 @@ PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--ro
 @pytest.mark.long
 def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
-    assert "8 passed" in result.stdout
+    assert "9 passed" in result.stdout
     # `add_invoice` relies on the lock of its caller, whose test comes later.
     assert routes == {
         "call billing.management.commands.bill.Command.handle",

@@ -52,6 +52,9 @@ class Billing(TestCase):
         with self.assertNumQueries(1):
             account.deposit()
 
+    def test_method_that_needs_a_transaction(self):
+        Account.objects.bulk_create([Account(id=2, balance=1)])[0].double()
+
     def test_view(self):
         request = RequestFactory().post("/", {"suffix": "a"})
         request.user = User.objects.create(username="ann")

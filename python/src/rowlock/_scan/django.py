@@ -317,6 +317,12 @@ def _record_statement(cursor: Any, sql: Any) -> None:
                     f"it uses a second database, `{cursor.db.alias}`",
                     'add `"TEST": {"MIRROR": "default"}` to its settings, if it is a replica',
                 )
+            if (
+                isinstance(request, Call)
+                and not request.is_job
+                and _needs_outer_transaction(cursor.db, text)
+            ):
+                request.hints["is_atomic"] = True
             if (session.is_noting or isinstance(request, Call)) and request.needs_state(text):
                 request.read_state(_orm)
                 if not session.is_noting:
@@ -337,6 +343,12 @@ def _atomic_blocks(connection: Any) -> list[Any]:
     """Returns the open blocks, except those of ``TestCase``. They are unknown before Django 4.1."""
     blocks = getattr(connection, "atomic_blocks", ())
     return [each for each in blocks if not getattr(each, "_from_testcase", True)]
+
+
+def _needs_outer_transaction(connection: Any, sql: str) -> bool:
+    """Returns whether a statement locks rows although only ``TestCase`` has begun a transaction."""
+    is_outside = hasattr(connection, "atomic_blocks") and not _atomic_blocks(connection)
+    return is_outside and locks.is_for_transaction(sql)
 
 
 def _transaction(connection: Any) -> locks.IsHeld:

@@ -31,14 +31,23 @@ def until_the_end() -> bool:
     return True
 
 
+def _search(sql: str) -> re.Match[str] | None:
+    return _LOCK.search(sql.lower().replace("\n", " "))
+
+
+def is_for_transaction(sql: str) -> bool:
+    """Returns whether a statement takes a lock that ends with its transaction."""
+    return bool((found := _search(sql)) and found["of_transaction"])
+
+
 def taken_by(sql: str, transaction: Callable[[], IsHeld] | None) -> IsHeld | None:
     """Returns None unless a statement locks rows or takes an advisory lock.
 
     `transaction` returns a function that tells whether the present transaction is still open.
     """
-    if (found := _LOCK.search(sql.lower().replace("\n", " "))) is None:
+    if _search(sql) is None:
         return None
-    return transaction() if transaction and found["of_transaction"] else until_the_end
+    return transaction() if transaction and is_for_transaction(sql) else until_the_end
 
 
 class Locks:

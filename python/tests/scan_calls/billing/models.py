@@ -19,3 +19,8 @@ class Account(models.Model):
     def deposit(self):
         self.balance = int(self.balance) + self.options.pop("pending")
         self.save()
+
+    def double(self):
+        """Must be called in a transaction."""
+        account = Account.objects.select_for_update().get(pk=self.pk)
+        Account.objects.filter(pk=self.pk).update(balance=2 * account.balance)
