@@ -487,8 +487,11 @@ impl RaceAttempt<'_> {
         for violation in reported(found) {
             let mut occurrence = Occurrence::new(violation, self.spec.state.database);
             let mut requests = self.spec.requests.iter();
-            occurrence.assumes_caller =
-                requests.any(|request| request.caller.is_assumed_by(&violation.blame));
+            occurrence.assumes_caller = requests.any(|request| {
+                request
+                    .caller
+                    .is_assumed_by(&violation.blame, &violation.serial_answers)
+            });
             if !occurrence.is_accepted(&self.spec.race, policy) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();

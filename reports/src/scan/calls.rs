@@ -4,6 +4,9 @@
 
 use super::Race;
 
+/// The answer of a call that the scan could not make, because the other request has deleted one of its arguments.
+pub const MISSING_ROW: &str = "404";
+
 /// Returns the verb phrase for a call with this answer, in the singular and in the plural.
 fn ending(answer: &str) -> [&'static str; 2] {
     match answer.split(' ').next().unwrap_or_default() {
@@ -13,6 +16,10 @@ fn ending(answer: &str) -> [&'static str; 2] {
         "203" => ["returns None", "return None"],
         "204" => ["finishes", "finish"],
         "400" => ["raises an exception", "raise an exception"],
+        MISSING_ROW => [
+            "cannot start, since the row of an argument is gone",
+            "cannot start",
+        ],
         "503" => ["asks to be retried", "ask to be retried"],
         _ => [
             "fails with an unhandled error",

@@ -40,7 +40,8 @@ fn race_message(finding: &Finding<'_>) -> String {
     if race.basis.has_call() {
         let endings = calls::endings(race, &occurrence.answers);
         let endings = endings.filter(|_| is_result_of_call(finding));
-        return endings.unwrap_or_else(|| occurrence.message.clone());
+        let difference = endings.map(|endings| endings + ", unlike when they take turns");
+        return difference.unwrap_or_else(|| occurrence.message.clone());
     }
     let failure = occurrence
         .answers
@@ -223,7 +224,8 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
             "Its lines are unknown. The race was cut short, so repeating it may find them.",
         ),
         (finding.level() == Level::Warning).then_some(
-            "This can happen in the function unless its caller holds a lock. The scan called it without one.",
+            "This can happen in the function unless its caller holds a lock. The scan called it without \
+             one. A query at its `def` is the scan's own, and loads the arguments.",
         ),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];

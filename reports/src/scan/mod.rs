@@ -29,6 +29,7 @@ use crate::site::{Owner, Rule, Site};
 
 pub use crate::site::Level;
 pub use basis::{Basis, Opponent, Replacement};
+pub use calls::MISSING_ROW;
 pub use change::ChangeReport;
 pub use findings::{Finding, Findings};
 pub use reason::Reason;

@@ -291,7 +291,8 @@ impl Pairs {
                     start: Start::BeforeSecond,
                     swap: Swap::default(),
                     known_turns: vec![second.first_turn(1)],
-                    is_tentative: false,
+                    // A call that has created a row cannot create it again.
+                    is_tentative: first.request.is_call(),
                 };
                 specs.extend(self.admit(from_second, limit));
             }

@@ -22,6 +22,7 @@ _CONSTANTS = ((True, 201), (False, 202), (None, 203))
 # The end of a task or a command, whose result is at most logged.
 FINISHED = 204
 REFUSED = 400
+MISSING_ROW = 404
 CRASHED = 500
 RETRIES = 503
 
@@ -49,7 +50,8 @@ def of_exception(error: BaseException, *, is_expected: bool, retried: Any = ()) 
     again after an exception of the classes `retried`.
     """
     kind = type(error)
-    is_expected |= kind is MissingRow
+    if kind is MissingRow:
+        return Response(MISSING_ROW, body=b"the row of an argument does not exist")
     if not is_expected and (issubclass(kind, retried) or _is_retry(error.__traceback__)):
         return Response(RETRIES)
     if is_expected or _is_raised_by_application(error):
