@@ -395,7 +395,8 @@ fn a_line_joins_another_only_if_that_has_all_of_its_reads() {
         let race = |&(route, call, act)| race_after_read(route, FindingKind::Lost, call, act);
         reported_lines(&scan_of(races.iter().map(race).collect()), &[])
     };
-    let (a, b) = ("POST /a", "POST /b");
+    let a = "POST /a";
+    let b = "POST /b";
     assert_eq!(lines(&[(a, Some(10), 20), (a, Some(11), 30)]), [20, 30]);
     assert_eq!(lines(&[(a, Some(10), 20), (b, Some(10), 30)]), [20, 30]);
     assert_eq!(lines(&[(a, None, 20), (a, None, 30)]), [20, 30]);
@@ -889,7 +890,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"writing":9}
+        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"warnings":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));
