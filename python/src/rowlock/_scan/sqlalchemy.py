@@ -514,25 +514,39 @@ def _changes(session: Any) -> dict[Any, object]:
 def _outline(session: Any, state: Any) -> list[str]:
     """Returns the verbs and names of the statements that would flush an object.
 
-    The command takes no more than that from a statement, and only to select the races.
+    The command takes no more than that from a statement. It selects the races by them, and expects
+    the same verbs when the request runs again.
     """
     mapper = state.mapper
     quote = session.get_bind(mapper).dialect.identifier_preparer.quote
     if state.pending or state in session._deleted:
         verb = "INSERT INTO" if state.pending else "DELETE FROM"
         return [f"{verb} {quote(table.name)}" for table in mapper.tables]
-    columns: list[Any] = []
+    writes = []
     for key in state.committed_state:
-        if key in mapper.attrs and state.attrs[key].history.has_changes():
-            attribute = mapper.attrs[key]
-            columns += getattr(attribute, "columns", ())
-            # A relationship writes its foreign keys, which may be in another table.
-            columns += [column for _, column in getattr(attribute, "synchronize_pairs", ())]
-    return [
-        f"UPDATE {quote(column.table.name)} SET {quote(column.name)}"
-        for column in columns
-        if getattr(column, "table", None) is not None
-    ]
+        if key not in mapper.attrs or not (history := state.attrs[key].history).has_changes():
+            continue
+        attribute = mapper.attrs[key]
+        columns = list(getattr(attribute, "columns", ()))
+        # A relationship writes its foreign keys, which may be in another table.
+        columns += [column for _, column in getattr(attribute, "synchronize_pairs", ())]
+        for column in (each for each in columns if getattr(each, "table", None) is not None):
+            for verb in sorted(_verbs(attribute, history)):
+                clause = f" SET {quote(column.name)}" if verb == "UPDATE" else ""
+                writes.append(f"{verb} {quote(column.table.name)}{clause}")
+    return writes
+
+
+def _verbs(attribute: Any, history: Any) -> set[str]:
+    """Returns how a flush writes the change of a column or a relationship."""
+    if not hasattr(attribute, "direction") or attribute.direction.name == "MANYTOONE":
+        return {"UPDATE"}
+    has_links = attribute.secondary is not None
+    added = (each._sa_instance_state for each in history.added if each is not None)
+    verbs = {"UPDATE" if each.has_identity and not has_links else "INSERT INTO" for each in added}
+    if any(each is not None for each in history.deleted):
+        verbs.add("DELETE FROM" if has_links or attribute.cascade.delete_orphan else "UPDATE")
+    return verbs
 
 
 @contextlib.contextmanager
