@@ -167,10 +167,10 @@ def may_begin(code: CodeType) -> bool:
     flags = code.co_flags
     if flags & _GENERATOR or not flags & inspect.CO_OPTIMIZED:
         return False
-    source = sources.of_file(code.co_filename)
+    if (source := sources.of_file(code.co_filename)) is not Source.LIBRARY:
+        return source is Source.APPLICATION
     # The wrappers within Django's ORM run for every query, and are not applied to the application.
-    may_wrap = _is_wrapper(code) and "/django/db/" not in code.co_filename
-    return source is Source.APPLICATION or (source is Source.LIBRARY and may_wrap)
+    return _is_wrapper(code) and "/django/db/" not in code.co_filename
 
 
 def begin(start: FrameType) -> bool:

@@ -45,9 +45,9 @@ def taken_by(sql: str, transaction: Callable[[], IsHeld] | None) -> IsHeld | Non
 
     `transaction` returns a function that tells whether the present transaction is still open.
     """
-    if _search(sql) is None:
+    if (found := _search(sql)) is None:
         return None
-    return transaction() if transaction and is_for_transaction(sql) else until_the_end
+    return transaction() if transaction and found["of_transaction"] else until_the_end
 
 
 class Locks:
