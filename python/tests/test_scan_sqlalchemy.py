@@ -295,7 +295,9 @@ def test_requests_and_calls_share_the_caches_of_cachelib(tmp_path, on):
     def routes(kind):
         return {tuple(sorted(set(each["routes"]))) for each in objects if each["type"] == kind}
 
-    assert routes("finding") == {("POST /flagged",), ("call cached.flagged_job",)}
+    flagged = ["POST /flagged", "call cached.flagged_job", "call cached.flagged_twice"]
+    assert routes("finding") == {(route,) for route in flagged}
+    assert all("location" in each for each in objects if each["type"] == "finding")
     assert routes("raced") >= {
         ("POST /locked",),
         ("POST /also-locked",),

@@ -32,3 +32,7 @@ def test_locked_job():
 
 def test_flagged_job():
     cached.flagged_job()
+
+
+def test_a_flag_before_a_check_in_the_database():
+    cached.flagged_twice()

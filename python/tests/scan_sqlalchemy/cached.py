@@ -60,6 +60,13 @@ def flagged_job():
             connection.execute(trials.insert().values(name="kim"))
 
 
+def flagged_twice():
+    if not plain.get("busy"):
+        plain.set("busy", True)
+        start("lee")
+        plain.delete("busy")
+
+
 def create_app(backend):
     app = Flask(__name__)
     app.config.update(CACHE_TYPE=backend, CACHE_NO_NULL_WARNING=True)

@@ -92,7 +92,8 @@ pub enum Orders {
     /// All of them.
     #[default]
     All,
-    /// Those with at most this many preemptions.
+    /// Those with at most this many preemptions. If a process checks and acts twice in a row, the lockstep is
+    /// added, in which the processes take turns after every statement.
     Preemptions(u32),
     /// The few that expose most races: the lockstep, and those that interrupt a process just before its
     /// first or its last write. The verdict is never `holds`.
@@ -112,7 +113,8 @@ pub struct RecordedTest {
     /// Whether the test has used another database, which may accept SQL that this one does not. A run then
     /// proves nothing if it has invalid SQL that the serial runs do not.
     pub is_translated: bool,
-    /// The table that stands in for a cache. No process is interrupted just before it uses that.
+    /// The table that stands in for a cache. A write to it does not count when the search chooses a pause
+    /// before a process's writes.
     pub cache: &'static str,
     /// Set if the processes are two instances of one command, which then keep running after the search.
     pub command: Option<ServerCommand>,

@@ -20,9 +20,6 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 _TABLE = "rowlock_cache"
-# It remains empty; see `Connection.allow_interruption`.
-_PAUSE_TABLE = "rowlock_cache_pause"
-PAUSE_SETUP = f";\nCREATE TABLE {_PAUSE_TABLE} (id int PRIMARY KEY)"
 _BIGINT = range(-(1 << 63), 1 << 63)
 
 # The store, the key, the pickled value and the time of expiry.
@@ -68,14 +65,6 @@ class Connection:
             cursor.execute(sql)
             row = cursor.fetchone() if cursor.description else [getattr(cursor, "lastrowid", 0)]
             return cursor.rowcount, row
-
-    def allow_interruption(self) -> None:
-        """Lets the other request run at this point. The setup must end with `PAUSE_SETUP`.
-
-        The search never interrupts a request just before a statement that uses only the cache's
-        table, so ``get`` followed at once by ``set`` would be atomic. This query uses another too.
-        """
-        self.execute(f"SELECT 1 FROM {_TABLE}, {_PAUSE_TABLE}")
 
 
 class Store:

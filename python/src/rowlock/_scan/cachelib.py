@@ -31,8 +31,6 @@ _FLASK = "flask_caching.backends.base", "BaseCache"
 # The local caches, by a serial number that is unique in this process. It is a string, for JSON.
 _local: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _serials = map(str, itertools.count())
-# In a run, the keys that the request has read.
-_read_keys: set[str] = set()
 
 
 def install() -> None:
@@ -105,8 +103,7 @@ class Snapshot:
     def additions(self, target: str, request: Request) -> dict[str, str]:
         """Implements `Database.additions`, and leaves the names of the stores for `share`."""
         request.hints["stores"] = self._names
-        scripts = cache.additions(target, self._entries(), clock())
-        return {**scripts, "setup": scripts["setup"] + cache.PAUSE_SETUP}
+        return cache.additions(target, self._entries(), clock())
 
     def _entries(self) -> Iterator[cache.Entry]:
         for serial, backend in list(_local.items()):
@@ -170,13 +167,11 @@ class _Shared:
     names: dict[str, str]
 
     def add(self, key: object, value: object, timeout: Any = None) -> bool:
-        _before_write(key)
         if _is_over(self, timeout):
             return not _Shared.has(self, key)
         return _store(self).add(str(key), value)
 
     def set(self, key: object, value: object, timeout: Any = None) -> bool:
-        _before_write(key)
         if _is_over(self, timeout):
             _store(self).delete(str(key))
         else:
@@ -184,21 +179,17 @@ class _Shared:
         return True
 
     def get(self, key: object) -> Any:
-        _read_keys.add(str(key))
         return _store(self).get(str(key))
 
     def has(self, key: object) -> bool:
-        _read_keys.add(str(key))
         missing = object()
         return _store(self).get(str(key), missing) is not missing
 
     def delete(self, key: object) -> bool:
-        _before_write(key)
         return _store(self).delete(str(key))
 
     def inc(self, key: object, delta: int = 1) -> int:
-        """Is atomic, as in Redis. A missing key counts as 0."""
-        _before_write(key)
+        """Is atomic for an integer, as in Redis. A missing key counts as 0."""
         store, key = _store(self), str(key)
         if (total := store.increment(key, delta)) is not None:
             return total
@@ -218,12 +209,6 @@ class _Shared:
     def clear(self) -> bool:
         _store(self).clear()
         return True
-
-
-def _before_write(key: object) -> None:
-    """Lets the other request run between the read of a key and a write that may rely on it."""
-    if str(key) in _read_keys:
-        _Shared.connection.allow_interruption()
 
 
 def _store(backend: object) -> cache.Store:

@@ -121,19 +121,6 @@ impl Footprint {
         })
     }
 
-    /// Returns whether it uses a table, and apart from the clock nothing else.
-    pub(crate) fn is_confined_to(&self, table: &str) -> bool {
-        let is_own = |object: &Object| match object {
-            Object::Data(name) | Object::Rows(name) | Object::Keys(name) => **name == *table,
-            _ => false,
-        };
-        let mut objects = self
-            .accesses
-            .keys()
-            .filter(|object| **object != Object::Clock);
-        !self.is_global && objects.clone().next().is_some() && objects.all(is_own)
-    }
-
     fn commits(&self) -> bool {
         self.accesses.iter().any(|(object, accesses)| {
             matches!(object, Object::Data(_)) && accesses.iter().any(|access| access.is_write)

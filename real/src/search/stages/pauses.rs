@@ -32,8 +32,6 @@ struct StepSummary {
 struct Position {
     /// The index of the move that it follows.
     after: usize,
-    /// The number of moves before the pause.
-    moves: usize,
     follows_check: bool,
 }
 
@@ -70,6 +68,15 @@ pub(super) struct PausedRuns {
     requested: Vec<Order>,
 }
 
+impl StepSummary {
+    /// Returns whether the step may read one of the tables that the processes have `written`.
+    fn is_shared(&self, written: &BTreeSet<Arc<str>>) -> bool {
+        self.reach.as_ref().map_or(self.may_be_check, |reach| {
+            reach.is_opaque || !reach.read.is_disjoint(written)
+        })
+    }
+}
+
 impl PausedRun {
     fn symptoms(&self) -> Option<&Symptoms> {
         self.counterexample.as_ref()?.symptoms.as_ref()
@@ -82,19 +89,11 @@ impl Group {
         let mut positions: Vec<Position> = Vec::new();
         let mut has_written = false;
         for (after, step) in solo.iter().enumerate() {
-            let is_shared = step.reach.as_ref().map_or(step.may_be_check, |reach| {
-                has_written |= !reach.written.is_empty();
-                reach.is_opaque || !reach.read.is_disjoint(written)
-            });
+            has_written |= step.reach.iter().any(|reach| !reach.written.is_empty());
             let publishes = step.ends_transaction && std::mem::take(&mut has_written);
-            // No process is interrupted just before it uses the cache.
-            let skipped = solo[after + 1..].iter().take_while(|m| m.uses_only_cache);
-            let moves = after + 1 + skipped.count();
-            let is_new = positions.last().is_none_or(|last| last.moves < moves);
-            if (is_shared || publishes) && is_new && moves < solo.len() {
+            if (step.is_shared(written) || publishes) && after + 1 < solo.len() {
                 positions.push(Position {
                     after,
-                    moves,
                     follows_check: step.may_be_check,
                 });
             }
@@ -107,7 +106,7 @@ impl Group {
         let positions = self.positions(written);
         let result = |(at, position): (usize, &Position)| {
             let next = positions.get(at + 1).map(|next| next.after + 1);
-            let mut runs = self.runs.range(position.moves..);
+            let mut runs = self.runs.range(position.after + 1..);
             let paused = runs
                 .next()
                 .filter(|(moves, _)| next.is_none_or(|n| **moves < n));
@@ -138,7 +137,7 @@ impl Group {
             match result {
                 Some(paused) => last_known = paused.symptoms(),
                 None if tries_writes || position.follows_check || precedes_start => {
-                    let before = solo[..position.moves].iter();
+                    let before = solo[..=position.after].iter();
                     let before = before.map(|step| (process, step.choice));
                     missing.push(before.chain([other]).collect());
                 }
@@ -198,6 +197,22 @@ impl PausedRuns {
         let last = &processes[order[order.len() - 1].0];
         let group = self.groups.entry(Arc::clone(&last.group)).or_default();
         group.sent_if_last = Some(statements_of(&run.events, &last.label));
+    }
+
+    /// Returns whether a process checks and acts, and then checks and acts again.
+    ///
+    /// One pause cannot always expose the race of such a process. Suppose that it tests and sets a flag, and then
+    /// inserts a row unless that exists. If it is paused before it sets the flag, its second check finds the other
+    /// process's row. If it is paused later, the flag keeps the other process out.
+    pub(super) fn has_second_check(&self) -> bool {
+        let mut solos = self.groups.values().flat_map(|group| &group.solo);
+        solos.any(|solo| {
+            let mut steps = solo.iter();
+            (0..2).all(|_| {
+                steps.any(|step| step.may_be_check && step.is_shared(&self.written))
+                    && steps.any(|step| step.is_write)
+            })
+        })
     }
 
     /// Returns the prefix of the next pause to run, or `None` if the windows are known. With `tries_writes`,

@@ -3,6 +3,7 @@
 //! A server has no undo, so every run starts from the initial state. With [`Orders::All`], the first run
 //! moves the processes in lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one
 //! preemption, with two, and with any number. A scan asks for one preemption, and starts with a serial order.
+//! It ends with the lockstep if a process has a [second check](PausedRuns::has_second_check).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(crate) struct Search<'a> {
     fruitless_runs: u32,
     /// Whether an order has had other results than an earlier run predicted.
     has_diverged: bool,
+    has_run_lockstep: bool,
     /// The [`diverging_keys`] of the lockstep.
     diverging_keys: BTreeSet<Arc<str>>,
     warm_ups: u32,
@@ -64,11 +66,12 @@ impl<'a> Search<'a> {
             counts: Counts::default(),
             activity: Activity::default(),
             pauses: PausedRuns::default(),
-            unfolding: Unfolding::new(options.case, options.test.map(|test| test.cache)),
+            unfolding: Unfolding::new(options.case),
             promising: VecDeque::new(),
             completed_bounds: 0,
             fruitless_runs: 0,
             has_diverged: false,
+            has_run_lockstep: false,
             diverging_keys: BTreeSet::new(),
             warm_ups: 0,
             doubt: None,
@@ -141,14 +144,16 @@ impl<'a> Search<'a> {
         match (self.options.orders, self.counts.executions) {
             (Orders::Promising, 0) => Ok(Some(Order::new())),
             (Orders::Promising, _) => Ok(self.promising.pop_front()),
-            // The lockstep would exceed the bound. A serial order does not, and its reactions are recorded.
+            // A serial order is the cheapest start, because its reactions are recorded already.
             (Orders::Preemptions(_), 0) => Ok(Some(vec![(0, Move::Release(0))])),
             (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
                 let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
                 Err(Halt::Limit(reason))
             }
             (Orders::Preemptions(bound), _) => {
-                unfolding.next_prefix(Some(bound), states, interrupt)
+                let within_bound = unfolding.next_prefix(Some(bound), states, interrupt)?;
+                let needs_lockstep = !self.has_run_lockstep && self.pauses.has_second_check();
+                Ok(within_bound.or(needs_lockstep.then(Order::new)))
             }
             (Orders::All, _) => loop {
                 let bound = BOUNDS.get(self.completed_bounds).copied();
@@ -193,6 +198,7 @@ impl<'a> Search<'a> {
             self.promising = promising_orders(runner, options, &run).into();
         }
         if run.path.is_lockstep {
+            self.has_run_lockstep = true;
             self.diverging_keys = diverging_keys(options.case, &run);
         }
         let sent = run.events.iter().flat_map(|event| &event.statement);

@@ -91,8 +91,6 @@ pub(super) struct Unfolding {
     pub(super) copies: Copies,
     /// The number of faults of each kind that a run may have.
     bounds: Bounds,
-    /// See [`RecordedTest::cache`](crate::search::RecordedTest::cache).
-    cache: Option<&'static str>,
     paths: Vec<Path>,
     model: Model,
     /// The values in the footprints of the first path, and those that a later one had too.
@@ -106,12 +104,11 @@ pub(super) struct Unfolding {
 }
 
 impl Unfolding {
-    pub(super) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
+    pub(super) fn new(case: &Case) -> Unfolding {
         Unfolding {
             process_count: case.processes.len(),
             copies: Copies::new(case),
             bounds: case.bounds.clone(),
-            cache,
             ..Unfolding::default()
         }
     }
@@ -450,17 +447,9 @@ impl Unfolding {
             None => false,
         };
         let can_continue = moves.iter().any(continues);
-        let uses_cache = |choice: &(usize, Move)| {
-            let event = self
-                .cache
-                .and_then(|table| Some((table, self.predict(state, *choice)?)));
-            event.is_some_and(|(table, event)| self.step(event).footprint.is_confined_to(table))
-        };
-        let must_continue = moves.iter().any(|m| continues(m) && uses_cache(m));
         let mut choices = Vec::new();
         let is_needed = |c: &&(usize, Move)| {
-            current.is_some_and(|(process, _)| process == c.0)
-                || !(must_continue || self.has_earlier_twin(state, c.0))
+            current.is_some_and(|(process, _)| process == c.0) || !self.has_earlier_twin(state, c.0)
         };
         for choice in moves.iter().filter(is_needed) {
             let cost = u32::from(can_continue && !continues(choice));

@@ -55,17 +55,6 @@ fn the_pause_before_the_start_of_a_window_is_run_even_after_a_write() {
 }
 
 #[test]
-fn a_pause_is_postponed_until_after_the_use_of_the_cache() {
-    let test = RecordedTest {
-        cache: "cache",
-        ..RecordedTest::default()
-    };
-    let mut runner = twice(&[Read("x"), Increment("cache"), Write("x")]).scanning(test);
-    assert_eq!(reported(&runner.check()), ["lost x, line 1"]);
-    assert_eq!(runner.orders[2..], ["000111", "001110", "001110"]);
-}
-
-#[test]
 fn a_race_without_a_stale_read_is_located_by_pauses_after_writes() {
     let program = &[Increment("y"), Increment("x"), Read("x"), Print];
     let result = twice(program).check_with(|options| options.orders = Orders::Promising);

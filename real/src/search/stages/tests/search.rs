@@ -144,14 +144,23 @@ fn promising_orders_do_not_show_that_a_case_is_vacuous() {
 }
 
 #[test]
-fn no_process_is_interrupted_just_before_it_uses_the_cache() {
+fn a_process_is_interrupted_between_its_read_of_the_cache_and_its_write() {
     let test = RecordedTest {
-        cache: "x",
+        cache: "cache",
         ..RecordedTest::default()
     };
-    let mut runner = twice(LOST_UPDATE).scanning(test);
-    runner.check_with(|options| options.orders = Orders::Preemptions(2));
-    assert_eq!(runner.orders, ["0011"]);
+    let flag = [Read("cache"), RespondIf(1, 400), Set("cache", 1)];
+    let mut runner = twice(&[&flag[..], &[Insert("x", 1)]].concat()).scanning(test);
+    let result = runner.check_with(|options| options.orders = Orders::Preemptions(1));
+    assert_eq!(result.verdict.to_string(), "violated: no race");
+}
+
+#[test]
+fn a_bounded_search_finds_a_race_behind_a_flag_that_is_tested_and_set() {
+    let flag = [Read("flag"), RespondIf(1, 400), Set("flag", 1)];
+    let program = [&flag, CHECK_THEN_INSERT, &[Set("flag", 0)]].concat();
+    let result = twice(&program).check_with(|options| options.orders = Orders::Preemptions(1));
+    assert_eq!(result.verdict.to_string(), "violated: no race");
 }
 
 #[test]

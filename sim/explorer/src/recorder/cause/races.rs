@@ -353,7 +353,9 @@ fn weigh<'a>(
                 .evidence
                 .window_start_step()
                 .is_some_and(|step| log.is_query(step))
-            && stale.chain(unknown).any(|step| !named.contains(&sql(step)))
+            && stale
+                .chain(unknown)
+                .any(|step| !named.contains(&sql(step)) && !log.uses_cache(step))
     };
     let direct = best(described(&is_direct).into_iter().map(|(_, found)| found));
     if candidates.iter().any(is_direct) && !direct.iter().any(has_rival) {
