@@ -213,7 +213,9 @@ class _Shared:
 
 def _store(backend: object) -> cache.Store:
     if serial := _serial(backend):
-        name = _Shared.names.get(serial, serial)
+        # A cache that is created during the request has another serial number in each test. Such
+        # caches share a store, since otherwise both requests of a pair would get the same lock.
+        name = _Shared.names.get(serial, type(backend).__name__)
     else:
         prefix = getattr(backend, "key_prefix", "")
         name = f"{type(backend).__name__}:{prefix() if callable(prefix) else prefix}"
