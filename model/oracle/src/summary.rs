@@ -9,16 +9,6 @@ use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
 use crate::order::Searches;
 
-/// The functions that return false or 0 instead of waiting for a lock (PostgreSQL manual, "Advisory Lock
-/// Functions"; MySQL manual, "Locking Functions").
-const TRY_LOCKS: [&str; 5] = [
-    "pg_try_advisory_lock",
-    "pg_try_advisory_lock_shared",
-    "pg_try_advisory_xact_lock",
-    "pg_try_advisory_xact_lock_shared",
-    "get_lock",
-];
-
 /// A request to the database that has completed.
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange<'a> {
@@ -134,18 +124,13 @@ pub struct StatementSummary {
 
 /// Returns whether a statement has got its lock, or `None` if it calls no try-lock.
 fn try_lock_result(statement: &Statement<'_>, reply: &QueryResult) -> Option<bool> {
-    let is_try_lock = |name: &str| {
-        TRY_LOCKS
-            .iter()
-            .any(|function| function.eq_ignore_ascii_case(name))
-    };
     let is_false = |row: &[Value]| match row {
         [Value::Bool(false) | Value::Int(0)] => true,
         // Results in PostgreSQL's text format need not have been decoded.
         [Value::Text(text)] => matches!(&**text, "f" | "0"),
         _ => false,
     };
-    let tries_lock = statement.functions().any(|(name, _)| is_try_lock(name));
+    let tries_lock = statement.advisory_locks().any(|(may_fail, _)| may_fail);
     tries_lock.then(|| has_rows(reply) && !reply.rows.iter().any(|row| is_false(row)))
 }
 

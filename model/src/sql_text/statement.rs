@@ -329,6 +329,20 @@ impl<'a> Statement<'a> {
             .any(|(name, _)| name.eq_ignore_ascii_case(function))
     }
 
+    /// Iterates over its calls of the functions that take an advisory lock (PostgreSQL manual, "Advisory Lock
+    /// Functions"; MySQL manual, "Locking Functions"). Each item tells whether the function can return false or 0
+    /// instead of getting the lock, and has the position of its first argument.
+    pub fn advisory_locks(&self) -> impl Iterator<Item = (bool, usize)> {
+        self.functions().filter_map(|(name, at)| {
+            let may_fail = match fold(name).trim_end_matches("_shared") {
+                "pg_advisory_lock" | "pg_advisory_xact_lock" => false,
+                "pg_try_advisory_lock" | "pg_try_advisory_xact_lock" | "get_lock" => true,
+                _ => return None,
+            };
+            Some((may_fail, at))
+        })
+    }
+
     /// Returns whether it names `table`, and selects `column` or `*`, or returns them without having
     /// assigned the column. The table is an unquoted `name` or `schema.name`.
     pub fn selects(&self, table: &str, column: &str) -> bool {

@@ -22,18 +22,6 @@ enum Place {
     Table(String),
 }
 
-/// Returns whether a function takes an advisory lock, on PostgreSQL or MySQL.
-fn is_lock_function(name: &str) -> bool {
-    matches!(
-        name.trim_end_matches("_shared"),
-        "pg_advisory_lock"
-            | "pg_advisory_xact_lock"
-            | "pg_try_advisory_lock"
-            | "pg_try_advisory_xact_lock"
-            | "get_lock"
-    )
-}
-
 /// Returns the keys that some statements lock or insert. For a table, these are the words that `state` lacks.
 fn keys(statements: &[&schedule::Statement], state: &State) -> BTreeMap<Place, BTreeSet<String>> {
     let mut keys: BTreeMap<Place, BTreeSet<String>> = BTreeMap::new();
@@ -42,10 +30,7 @@ fn keys(statements: &[&schedule::Statement], state: &State) -> BTreeMap<Place, B
             let end = statement.tokens().len();
             let strings = (0..end).filter_map(|at| statement.string(at));
             let values = Vec::from_iter(strings.chain(sent.args.iter().map(ToString::to_string)));
-            for (_, at) in statement
-                .functions()
-                .filter(|(name, _)| is_lock_function(name))
-            {
+            for (_, at) in statement.advisory_locks() {
                 let key = format!("{} {:?}", statement.text(at - 1..end), sent.args);
                 keys.entry(Place::AdvisoryLocks).or_default().insert(key);
             }
