@@ -61,8 +61,9 @@ pub struct BlamedStatement {
     pub event: usize,
     /// The table concerned, if it is known. For a stale check, that is the one that was changed.
     pub table: Option<String>,
-    /// The innermost call of its stack that is not in a shared helper. It is `None` for a step of a
-    /// script, and if the stack is unknown or has no such call.
+    /// The innermost call of its stack that is not in a shared helper. An act that is a query or an increment
+    /// is placed at its `caller` instead. It is `None` for a step of a script, and if the stack is unknown or
+    /// has no such call.
     pub place: Option<StackFrame>,
     /// The call that leads to it in the function that both checks and acts, if that is known. A getter
     /// and a setter can serve several such functions, each of which has a race of its own.

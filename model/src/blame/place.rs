@@ -6,6 +6,7 @@ use super::identity::{signature, verb};
 use super::{BlameKind, BlamedStatement};
 use crate::Dialect;
 use crate::call_stack::{CallStack, Mention, StackFrame, calls};
+use crate::sql_text::Statement;
 use crate::verdict::Violation;
 
 impl Violation {
@@ -14,23 +15,38 @@ impl Violation {
     pub fn place_blame(&mut self, dialect: Dialect) {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
+        let sql_of = |event: usize| {
+            let sent = events.get(event).and_then(|e| e.statement.as_ref());
+            sent.map_or("", |statement| &statement.sql)
+        };
         let fill = |blamed: &mut BlamedStatement, partner: usize, is_incidental: bool| {
             let ours = stack(blamed.event);
             let theirs = stack(partner);
             blamed.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
             let decision = blamed.caller.clone().filter(|_| is_incidental);
             blamed.place = decision.or_else(|| place(&ours, &theirs).cloned());
-            let sent = events.get(blamed.event).and_then(|e| e.statement.as_ref());
-            let sql = sent.map_or("", |statement| &statement.sql);
+            let sql = sql_of(blamed.event);
             blamed.signature = signature(blamed, sql, dialect);
             blamed.verb = verb(sql, dialect);
         };
         for blame in &mut self.blame {
             fill(&mut blame.check, blame.act.event, false);
-            // A query changes nothing, so the line that matters is the one that combines its result.
-            let is_incidental = blame.kind == BlameKind::Reread;
+            let is_incidental = is_right_in_itself(blame.kind, sql_of(blame.act.event), dialect);
             fill(&mut blame.act, blame.check.event, is_incidental);
         }
+    }
+}
+
+/// Returns whether an act uses no stale value, so that the fault lies with the function that has decided to send it.
+///
+/// A second query changes nothing, and `SET n = n + 1` overwrites nothing. If such an increment runs twice, it is
+/// its caller that has got past a check. A comment that accepts the race at the increment would also hide
+/// the races of other callers.
+fn is_right_in_itself(kind: BlameKind, sql: &str, dialect: Dialect) -> bool {
+    match kind {
+        BlameKind::Reread => true,
+        BlameKind::Deadlock => false,
+        _ => Statement::batch(sql, dialect).any(|statement| statement.is_increment()),
     }
 }
 

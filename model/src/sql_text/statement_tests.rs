@@ -135,6 +135,26 @@ fn finds_locking_clauses_and_calls() {
 }
 
 #[test]
+fn an_increment_computes_a_column_from_its_own_value() {
+    for (assignments, expected) in [
+        ("n = n + 1", true),
+        (r#"m = m + 1, "n" = ("t"."n" - $2) WHERE id = 1"#, true),
+        ("n = n + 1 RETURNING id, n", true),
+        ("balance = $1, version = version + 1", false),
+        ("n = other.n + 1 FROM other", false),
+        ("t.n = coalesce(n, 0) + 1", true),
+        ("n = 1 + 1 WHERE n = 1", false),
+        ("n = m + 1", false),
+        ("n = coalesce($1, n)", false),
+        ("n = 1 + (SELECT max(n) FROM t)", false),
+        ("n = 1 RETURNING id, n = n + 1", false),
+    ] {
+        let sql = format!("UPDATE t SET {assignments}");
+        assert_eq!(parse(&sql, Postgres).is_increment(), expected, "{sql}");
+    }
+}
+
+#[test]
 fn a_column_is_selected_by_name_or_by_an_asterisk() {
     for (sql, expected) in [
         ("SELECT t.a FROM t", true),

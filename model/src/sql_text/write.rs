@@ -39,6 +39,32 @@ impl Statement<'_> {
         writes
     }
 
+    /// Returns whether it is an `UPDATE` in which each new value starts with the column's own value, as in
+    /// `SET n = n + 1` or `SET n = coalesce(n, 0) - 1`. Such a statement cannot overwrite another one's change.
+    pub fn is_increment(&self) -> bool {
+        let set = self
+            .find(0, &["set"])
+            .filter(|_| self.verb() == Verb::Update);
+        let Some((set, table)) = set.zip(self.table()) else {
+            return false;
+        };
+        let name = |at: usize| self.tokens().get(at)?.name().map(fold);
+        let end = self.clause_end(set, &["from", "where", "order", "limit", "returning"]);
+        let mut assignments = self.list(set + 1);
+        assignments.retain(|assignment| assignment.start < end);
+        assignments.iter().all(|assignment| {
+            let equals = self.name_end(assignment.start);
+            let opens = |at: &usize| self.is_symbol(*at, '(') || self.is(*at, &["coalesce"]);
+            (equals + 1..end)
+                .find(|at| !opens(at))
+                .is_some_and(|operand| {
+                    let column = self.name_end(operand) - 1;
+                    let is_own = column == operand || name(column - 2) == Some(fold(&table.name));
+                    is_own && name(column).is_some() && name(column) == name(equals - 1)
+                })
+        })
+    }
+
     /// Returns the first position from `at` on that is not one of the options before a table.
     pub(super) fn skip_modifiers(&self, mut at: usize) -> usize {
         let modifiers: &[&str] = match self.dialect() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::blame::BlamedStatement;
-use rowlock_model::call_stack::{Orm, StackFrame, calls};
+use rowlock_model::call_stack::{Mention, Orm, StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::{Statement, Token};
@@ -206,7 +206,13 @@ impl<'a> History<'a> {
         let is_sent = |blamed: &&BlamedStatement| blamed.event == sent.event;
         match blamed.find(is_sent) {
             // The stack of a step is its line in the file.
-            Some(own) if sent.site.step.is_none() => own.place.as_ref(),
+            Some(own) if sent.site.step.is_none() => {
+                // An increment is reported at its caller, but a change is made where it is spelled out.
+                let frames = self.stack(sent).iter();
+                let mut spelled = frames.filter(|frame| frame.mention == Mention::Statement);
+                let increment = spelled.next().filter(|_| sent.statement.is_increment());
+                increment.or(own.place.as_ref())
+            }
             _ => self.stack(sent).first(),
         }
     }

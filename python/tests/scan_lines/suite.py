@@ -27,10 +27,11 @@ call_command("createcachetable")
 
 class Desk(TestCase):
     def setUp(self):
-        from desk.models import Note
+        from desk.models import Note, Tally
 
         cache.clear()
         Note.objects.create(pk=1, slug="old")
+        Tally.objects.create()
 
     def test_validation(self):
         for model in ("note", "link", "label"):
@@ -57,3 +58,9 @@ class Desk(TestCase):
 
     def test_cache_as_a_bystander(self):
         assert self.client.post("/append").status_code == 204
+
+    def test_like(self):
+        assert self.client.post("/like").status_code == 204
+
+    def test_number(self):
+        assert self.client.post("/number").status_code == 201

@@ -28,3 +28,11 @@ class Remark(models.Model):
     """Its foreign key makes Django delete a note in a transaction."""
 
     note = models.ForeignKey(Note, models.CASCADE)
+
+
+class Tally(models.Model):
+    n = models.IntegerField(default=0)
+
+    @staticmethod
+    def add_one():
+        Tally.objects.update(n=models.F("n") + 1)  # increment

@@ -1,9 +1,10 @@
 from django.core.cache import cache
+from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
 from django.views.generic import UpdateView
 
-from .models import Label, Link, Note
+from .models import Label, Link, Note, Tally
 
 
 def is_free(model, text):
@@ -77,6 +78,21 @@ def append(request):
     return HttpResponse(status=204)
 
 
-VIEWS = add_note, add_link, add_label, edit, delete, finish, redeem, append
+def like(request):
+    if Tally.objects.filter(n=0).exists():  # lookup to like
+        Tally.add_one()  # like
+    return HttpResponse(status=204)
+
+
+@transaction.atomic
+def number(request):
+    with transaction.atomic():
+        tally = Tally.objects.create()
+    tally.n = Tally.objects.filter(pk__lt=tally.pk).count()  # count
+    tally.save()  # number
+    return HttpResponse(status=201)
+
+
+VIEWS = add_note, add_link, add_label, edit, delete, finish, redeem, append, like, number
 urlpatterns = [path(view.__name__, view) for view in VIEWS]
 urlpatterns.append(path("form/<pk>", EditNote.as_view()))
