@@ -59,6 +59,16 @@ def test_a_read_of_the_session_is_not_a_line_of_the_project(scan):
     assert scan("test_session") == {(None, "link from the session")}
 
 
+@pytest.mark.long
+def test_an_increment_is_blamed_on_the_function_that_decides_on_it(scan):
+    assert scan("test_like") == {("lookup to like", "like")}
+
+
+@pytest.mark.long
+def test_a_query_that_misses_an_uncommitted_row_is_a_check(scan):
+    assert scan("test_number") == {("count", "number")}
+
+
 @pytest.mark.parametrize(
     "backend", ["db.DatabaseCache", pytest.param("locmem.LocMemCache", marks=pytest.mark.long)]
 )

@@ -8,6 +8,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::Event;
+use rowlock_model::sql_text::TransactionControl::{Begin, Commit, Rollback};
 use rowlock_model::sql_text::{Verb, fold};
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 use rowlock_oracle::windows::may_be_check;
@@ -242,7 +243,9 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         }
         [alone].into_iter().chain(cycles)
     });
-    best(Vec::from_iter(described).into_iter()).or_else(|| unobserved(step, log))
+    best(Vec::from_iter(described).into_iter())
+        .or_else(|| unobserved(step, log))
+        .or_else(|| uncommitted(step, log))
 }
 
 /// Explains effects by a step on a real server that opens their window, although its reads are unknown.
@@ -265,14 +268,48 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
             && table.is_some_and(|table| log.names(step, table))
             && !is_unrelated_to_deletion(write, step, log)
     })?;
+    check_then_act(step, write, log)
+}
+
+/// Explains effects by a write on a real server that opens their window before it is committed.
+///
+/// For example, each request inserts a row and numbers it by counting the rows. If one request is paused after
+/// its insert, the other counts without seeing that row. The reads of the second request's query are unknown,
+/// because its transaction has written too. It is taken for the check unless a different query with unknown
+/// reads could have missed the row as well.
+fn uncommitted(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
+    let write = log.writes.iter().find(|write| write.step == step)?;
+    let table = log.tables.name(write.table)?;
+    let boundary = |at: usize| {
+        let mut controls = log.parsed(at).filter_map(|sent| sent.transaction_control());
+        let control = controls.find(|sent| matches!(sent, Begin | Commit { .. } | Rollback { .. }));
+        control.map(|control| (at, control))
+    };
+    let in_session = |at: &usize| log.events[*at].actor == log.events[step].actor;
+    let (end, control) = (step + 1..log.events.len())
+        .filter(in_session)
+        .find_map(boundary)?;
+    if log.has_all_reads() || !matches!(control, Commit { .. }) {
+        return None;
+    }
+    let others = (step..end).filter(|at| process(&log.events[*at]) != process(&log.events[step]));
+    let mut queries = others.filter(|at| {
+        log.is_query(*at) && log.names(*at, table) && log.reads.iter().all(|read| read.step != *at)
+    });
+    let check = queries.next()?;
+    let sql = |at: usize| log.statement(at).map(|statement| &statement.sql);
+    check_then_act(check, write, log).filter(|_| queries.all(|other| sql(other) == sql(check)))
+}
+
+fn check_then_act(read: usize, missed: &Write<'_>, log: &Accesses<'_>) -> Option<Derivation> {
     let mut found = Derivation::default();
     found.cause.pattern = Some(Pattern::CheckThenAct);
     found.cause.facts.push(Fact::Missed {
-        read: step,
+        read,
         earlier_reads: Vec::new(),
-        change: log.change(write)?,
+        change: log.change(missed)?,
     });
-    found.tables.insert(write.table);
+    found.tables.insert(missed.table);
     Some(found)
 }
 
