@@ -223,10 +223,16 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
     let described = missed.into_iter().rev().flat_map(|(read, write)| {
         let link = Link::Missed((step, read.transaction), write);
         let mut closing = search.closing_links(read, write);
+        // If this process has written the row first, as under a lock, its check was still true when it acted.
+        let has_written_first = log.writes.iter().any(|earlier| {
+            earlier.chain == write.chain
+                && (step..write.step).contains(&earlier.step)
+                && search.party(earlier.step) == search.party(step)
+        });
         closing.retain(|link| match *link {
             // Neither a second lookup nor a process that acts on the checked table mixes two states.
             Link::Saw(_, seen) => seen.chain != write.chain && !acts_on(write.table),
-            Link::Missed((other, _), _) => !is_bystander(other),
+            Link::Missed((other, _), _) => has_written_first || !is_bystander(other),
             Link::Overwrote(..) => true,
         });
         let cycles = closing
