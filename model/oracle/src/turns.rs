@@ -98,15 +98,31 @@ fn targets_of<'a>(
     let statements = statements
         .into_iter()
         .flat_map(|sql| Statement::batch(sql, dialect));
-    let writes = statements.flat_map(|statement| statement.writes());
-    writes
-        .map(|write| (write.verb, write.table.name.to_lowercase()))
-        .collect()
+    let mut targets = BTreeSet::new();
+    for statement in statements {
+        // Code that sends an `INSERT` and an `UPDATE` to SQLite may use an upsert on the server of the races.
+        let is_upsert = statement.has_phrase(&["do", "update"])
+            || statement.has_phrase(&["duplicate", "key", "update"]);
+        for write in statement.writes() {
+            let table = write.table.name.to_lowercase();
+            targets.extend(is_upsert.then(|| (Verb::Update, table.clone())));
+            targets.insert((write.verb, table));
+        }
+    }
+    targets
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upsert_also_counts_as_an_update() {
+        for (clause, verbs) in [("NOTHING", 1), ("UPDATE SET n = 2", 2)] {
+            let sql = format!("INSERT INTO t VALUES (1) ON CONFLICT (n) DO {clause}");
+            assert_eq!(targets_of([&*sql], Dialect::Postgres).len(), verbs);
+        }
+    }
 
     const WRITE: &str = r#"UPDATE public."Account" SET n = 1"#;
 
