@@ -1,8 +1,8 @@
 //! Runs the passes of a scan: first all tests to note their requests, and then the selected tests to race them.
 //!
 //! A scan goes wide before it goes deep. Every selected request races against itself before any pair or limit
-//! is tried, so a scan that is stopped early has done its most useful part. The exception is a test that
-//! changes files, whose races cannot wait for its teardown.
+//! is tried, so a scan that is stopped early has done its most useful part. The races of a test that
+//! changes files must end before its teardown, so such a test runs once for its copies and once for its pairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ use super::capture::Test;
 use super::diff::Change;
 use super::notes::Notes;
 use super::plan::Depth;
-use super::queue::Order;
+use super::queue::{Order, Wait};
 use super::selection::Selection;
 use super::state::States;
 use super::suite::{Pass, Receiver, Remarks, Suite, Version};
@@ -97,6 +97,8 @@ pub(super) struct Progress {
     pub(super) passed: BTreeSet<usize>,
     /// The tests whose races have all been planned.
     planned: BTreeSet<usize>,
+    /// The tests that change files, and so must run again for their pairs and probes.
+    deferred: Vec<usize>,
     /// Whether the time budget has kept a test from running.
     is_out_of_time: bool,
 }
@@ -260,13 +262,20 @@ impl Scanner<'_> {
             protection,
             ..
         } = *self;
-        let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order| {
+        let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order, may_defer: bool| {
             scan.begin_pass(order, tests.len());
             let is_in_order = order == Order::AsPlanned;
             let receive = |at, mut test: Test, is_last: bool| {
                 let known = version.states.vocabulary();
                 let is_repeated =
                     selection.assign_roles(at, &mut test, agenda.is_same_code, &known, options);
+                let cannot_wait = test.has_passed && test.wait == Wait::ForEnd;
+                let depth = if may_defer && depth == Depth::All && cannot_wait {
+                    lock(&progress).deferred.push(at);
+                    Depth::Copies
+                } else {
+                    depth
+                };
                 lock(&progress).add(at, &test, is_repeated && depth == Depth::All);
                 scan.add(test, depth);
                 let goes_on = !is_last && scan.has_time();
@@ -285,8 +294,15 @@ impl Scanner<'_> {
             workers::run(options, agenda.only, observer, protection, |scan| {
                 for (mut tests, depth, order) in plan {
                     tests.retain(|test| !lock(&progress).planned.contains(test));
+                    // Deferring costs a pass, which pays only if other tests still have copies to race.
+                    let may_defer =
+                        order != Order::AsPlanned && agenda.only.is_none() && tests.len() > 1;
                     if scan.has_time() {
-                        run_pass(scan, &tests, depth, order)?;
+                        run_pass(scan, &tests, depth, order, may_defer)?;
+                    }
+                    let deferred = std::mem::take(&mut lock(&progress).deferred);
+                    if scan.has_time() {
+                        run_pass(scan, &deferred, depth, order, false)?;
                     }
                 }
                 Ok(())

@@ -21,6 +21,7 @@ struct FakeTest {
     depends_on: Option<&'static str>,
     /// Whether it fails in every pass but the first.
     passes_once: bool,
+    changes_files: bool,
 }
 
 fn fakes<const N: usize>(tests: [(&str, &'static str); N]) -> [FakeTest; N] {
@@ -68,6 +69,9 @@ impl Suite for FakeSuite {
             let mut test = test(&[("POST", &name[..1], sql)]);
             test.origin.name = fake.name.clone();
             test.position = position;
+            if fake.changes_files {
+                test.wait = Wait::ForEnd;
+            }
             test.requests[0]
                 .functions
                 .extend(fake.function.map(str::to_owned));
@@ -159,6 +163,15 @@ fn a_large_suite_runs_its_distinct_requests_before_all_tests() {
     let (passes, report) = scan(&tests, None);
     let all = Vec::from_iter(tests.iter().map(|test| &*test.name)).join(" ");
     assert_eq!(passes, ["b a0", &all]);
+    assert_eq!(report.unreached_tests, None);
+}
+
+#[test]
+fn the_pairs_of_a_test_that_changes_files_wait_for_all_copies() {
+    let mut tests = fakes([("a", BUY), ("b", BUY), ("c", BUY)]);
+    tests[0].changes_files = true;
+    let (passes, report) = scan(&tests, None);
+    assert_eq!(passes, ["a b c", "a"]);
     assert_eq!(report.unreached_tests, None);
 }
 
