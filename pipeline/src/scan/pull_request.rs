@@ -7,6 +7,7 @@
 mod compare;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_reports::scan::{ChangeReport, Coverage, Occurrence, Race, RaceReport, ScanReport};
@@ -17,6 +18,7 @@ use super::diff::{BaseCopy, BuildOutput, Change, ChangedFile, FileKind};
 use super::notes::{Note, NoteId, Notes};
 use super::passes::{Agenda, Raced, Scanner};
 use super::selection::Selection;
+use super::shape::Vocabulary;
 use super::state::States;
 use super::suite::Version;
 use crate::run::{Failure, TryFixes};
@@ -190,18 +192,19 @@ impl<'a> PullRequest<'a, '_> {
             } else {
                 self.race_routes_on_base(&open, &mut evidence)?
             };
+            evidence.vocabularies = self.vocabularies();
             open = evidence.open_races(&raced.report);
             // A test that was written for the change may fail on the base before it reaches an old race.
             if !have_tests_passed && !open.is_empty() && !supervise::is_interrupted() {
                 self.base.copy()?.undo_tests()?;
                 self.base.states = States::new(self.scanner.options);
                 self.race_routes_on_base(&open, &mut evidence)?;
+                evidence.vocabularies = self.vocabularies();
             }
         }
         if supervise::is_interrupted() {
             evidence.doubt_all(&open, "the scan was interrupted");
         }
-        evidence.vocabularies = vec![self.head.states.vocabulary(), self.base.states.vocabulary()];
         raced.report.cost += evidence.cost;
         self.complete_new_races(raced, &evidence);
         let fail_on = self.repeated.check.policy.fail_on;
@@ -241,6 +244,11 @@ impl<'a> PullRequest<'a, '_> {
             .undecided
             .retain(|(race, found, _)| !new.contains(&found.key(race)));
         Ok(())
+    }
+
+    /// Returns the names in the databases of both versions, as far as their tests have run.
+    fn vocabularies(&self) -> Vec<Arc<Vocabulary>> {
+        vec![self.head.states.vocabulary(), self.base.states.vocabulary()]
     }
 
     /// Repeats races on the base with the same requests of the same tests. Returns whether those have passed.
