@@ -148,6 +148,8 @@ def test_no_call_begins_after_its_library_has_written(shop, record):
         (["SELECT n FROM t FOR UPDATE"], False, False),
         (["SELECT pg_advisory_xact_lock(1)"], False, False),
         (["SELECT pg_advisory_lock(1)"], False, True),
+        (["SELECT pg_catalog.pg_advisory_lock(1)"], False, True),
+        (["SELECT n FROM t WHERE note = 'due for update' -- not for update"], True, False),
         (["SELECT GET_LOCK('a', 1)", "SELECT 1"], True, False),
     ],
 )

@@ -338,6 +338,7 @@ def _caller(start: FrameType) -> _Caller | None:
     return None
 
 
+@functools.cache
 def _def_line(code: CodeType) -> int:
     """Returns the line of ``def``. The first line of the code is that of its first decorator."""
     first = code.co_firstlineno

@@ -7,16 +7,22 @@ with a lock.
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from types import FrameType
 
 from rowlock._scan import sources
 
+# Matches the tokens that take a lock, and skips the strings, quoted names and comments before them.
 # The adapters add the clause to a query if its ORM has left it out for SQLite.
-_LOCK = re.compile(
-    r" (?:(?P<of_transaction>for (?:no key )?update\b|pg_(?:try_)?advisory_xact_lock *\()"
-    r"|(?:pg_(?:try_)?advisory_|get_)lock *\()"
+_TOKENS = re.compile(
+    r"""
+    '[^']*' | "[^"]*" | `[^`]*` | --.* | /\*(?s:.*?)\*/
+    | \b(?P<of_transaction>for\s+(no\s+key\s+)?update\b | pg_(try_)?advisory_xact_lock\s*\()
+    | \b(?P<of_session>(pg_(try_)?advisory_|get_)lock\s*\()
+    """,
+    re.VERBOSE,
 )
 
 IsHeld = Callable[[], bool]
@@ -31,8 +37,10 @@ def until_the_end() -> bool:
     return True
 
 
+@functools.lru_cache(maxsize=1024)
 def _search(sql: str) -> re.Match[str] | None:
-    return _LOCK.search(sql.lower().replace("\n", " "))
+    """Returns the first clause or call that takes a lock. An ORM often repeats the same text."""
+    return next((each for each in _TOKENS.finditer(sql.lower()) if each.lastgroup), None)
 
 
 def is_for_transaction(sql: str) -> bool:
