@@ -89,8 +89,13 @@ def _later_arguments(config: pytest.Config, temporary: Path) -> list[str]:
         added += arguments.split() if config.pluginmanager.hasplugin(name) else []
     for destination, arguments in _OVERRIDES.items():
         added += arguments.split() if config.getoption(destination, None) else []
+    added = [word.format(temporary) for word in added]
+    # The names of the tests depend on the root directory. Without a configuration file, pytest
+    # derives it from the arguments that are existing paths, which now include that of the report.
+    if config.inipath is None:
+        added.append(f"--rootdir={os.path.relpath(config.rootpath, config.invocation_params.dir)}")
     end = words.index("--") if "--" in words else len(words)
-    return [*words[:end], *(word.format(temporary) for word in added), *words[end:]]
+    return [*words[:end], *added, *words[end:]]
 
 
 def match_tests(wanted: Sequence[str], collected: Sequence[str]) -> dict[int, str]:
