@@ -114,6 +114,7 @@ class Recording:
         self._test_name = name
         if self._wanted is not None and name not in self._wanted:
             return
+        support.import_orm()
         self.install_adapters()
         if (session.edits.lines or session.edits.constants) and not tracing.follow_edits():
             self._unsupported.append(_PROFILER)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib.metadata
 import os
 import re
@@ -55,6 +56,20 @@ _USE_SERVER = (
 )
 
 
+@functools.cache
+def import_orm() -> bool:
+    """Imports SQLAlchemy if it is installed and no ORM is loaded yet. Returns whether it has.
+
+    An application may import it only on first use. That would be in the middle of a test, where it
+    is too late to install the adapter.
+    """
+    if any(each in sys.modules for each in ("django.db", "sqlalchemy", *_OTHER_ORMS)):
+        return False
+    with contextlib.suppress(Exception):
+        return not too_old("sqlalchemy") and bool(importlib.import_module("sqlalchemy"))
+    return False
+
+
 def too_old(module: str) -> str | None:
     """Returns a message if the library with this module is too old for its adapter."""
     name, oldest = _SUPPORTED[module]
@@ -77,7 +92,7 @@ def failed(module: str, error: Exception) -> str:
 def _version(module: str) -> str:
     package = module.partition(".")[0]
     # Reading the attribute warns in some versions of Flask.
-    if version := vars(sys.modules[package]).get("__version__"):
+    if package in sys.modules and (version := vars(sys.modules[package]).get("__version__")):
         return str(version)
     with contextlib.suppress(importlib.metadata.PackageNotFoundError):
         return importlib.metadata.version(package)
@@ -90,14 +105,9 @@ def obstacle(has_tests: bool, has_requests: bool) -> str:
         return _why_no_statement()
     if not has_tests:
         return "Nothing was recorded, because no test has passed in the process of the scan."
-    frameworks = _loaded(_FRAMEWORKS)
-    if not frameworks:
-        return (
-            "The tests sent no request through the test client of a web framework. Check a "
-            f"function with the fixture `rowlock`, or {_USE_SERVER}."
-        )
+    framework = next(iter(_loaded(_FRAMEWORKS)), "a web framework")
     return unrecorded_framework() or (
-        f"The tests sent no request through the test client of {frameworks[0]}, and called no code "
+        f"The tests sent no request through the test client of {framework}, and called no code "
         f"of the application that writes. Scan tests that do, or {_USE_SERVER}."
     )
 
@@ -112,7 +122,8 @@ def unrecorded_framework() -> str:
 
 def _why_no_statement() -> str:
     library = next(iter(_loaded(_OTHER_ORMS)), None)
-    if library is None and "django.db" not in sys.modules and "sqlalchemy" not in sys.modules:
+    has_sqlalchemy = "sqlalchemy" in sys.modules and not import_orm()
+    if library is None and "django.db" not in sys.modules and not has_sqlalchemy:
         library = next((each for each in _DRIVERS if each in sys.modules), None)
         if "pymongo" in sys.modules and library is None:
             return "The application uses MongoDB. A scan needs PostgreSQL, MySQL or MariaDB."
