@@ -581,6 +581,19 @@ fn a_finding_says_how_its_race_came_about() {
 }
 
 #[test]
+fn a_call_that_fails_is_not_said_to_have_a_status() {
+    let mut failed = occurrence(FindingKind::Failed, "invoice", Some((3, "bill")));
+    failed.answers = vec!["500".to_owned(), "203".to_owned()];
+    failed.detail = "request-1: call shop.bill: status 500".to_owned();
+    let mut call = race(&["call shop.bill"], vec![failed]);
+    call.race.basis.is_call = [true, true];
+    let scan = scan_of(vec![call]);
+    let json = formats::json(&Findings::new(&scan, &Policy::default()), 1);
+    assert!(json.contains("request-1 fails with an unhandled error"));
+    assert!(!json.contains("status 500"), "{json}");
+}
+
+#[test]
 fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     let skipped = |route| {
         let basis = Basis {

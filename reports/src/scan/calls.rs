@@ -7,6 +7,9 @@ use super::Race;
 /// The answer of a call that the scan could not make, because the other request has deleted one of its arguments.
 pub const MISSING_ROW: &str = "404";
 
+/// The answer of a call that has ended with an exception which the application does not raise on purpose.
+pub(super) const CRASHED: &str = "500";
+
 /// Returns the verb phrase for a call with this answer, in the singular and in the plural.
 fn ending(answer: &str) -> [&'static str; 2] {
     match answer.split(' ').next().unwrap_or_default() {
@@ -53,6 +56,7 @@ pub(super) fn endings(race: &Race, answers: &[String]) -> Option<String> {
 pub(super) fn answers(race: &Race, answers: &[String], serial: &[String]) -> String {
     let condition = match &race.routes[..] {
         [a, b] if a != b => format!("If request-1 ({a}) and request-2 ({b}) run at once"),
+        [_, _] => "If two different calls of it run at once".to_owned(),
         _ => "If it runs twice at once".to_owned(),
     };
     let Some(concurrent) = endings(race, answers) else {

@@ -221,7 +221,7 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let is_tolerated = finding.level() == Level::Error && finding.status.is_success();
     let sentences = [
         is_unfinished.then_some(
-            "Its lines are unknown. The race was cut short, so repeating it may find them.",
+            "Its lines are unknown. The race was cut short, so repeating it with more time may find them.",
         ),
         (finding.level() == Level::Warning).then_some(
             "This can happen in the function unless its caller holds a lock. The scan called it without \
@@ -302,10 +302,17 @@ fn is_result_of_call(finding: &Finding<'_>) -> bool {
     finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
 }
 
-/// Describes a finding in one sentence, for a place that does not show its [`answers`].
+/// Returns whether the judge's description of a finding quotes the status of a call, which means nothing to a user.
+fn quotes_status_of_call(finding: &Finding<'_>) -> bool {
+    let answers = finding.occurrence.answers.iter();
+    let mut ended = answers.zip(finding.race.race.basis.is_call);
+    is_result_of_call(finding) || ended.any(|(answer, is_call)| is_call && answer == calls::CRASHED)
+}
+
+/// Describes a finding for a place that does not show its [`answers`].
 pub(super) fn detail(finding: &Finding<'_>) -> String {
-    if is_result_of_call(finding) {
-        answers(finding)
+    if quotes_status_of_call(finding) {
+        Vec::from_iter([answers(finding)].into_iter().chain(difference(finding))).join(" ")
     } else {
         finding.occurrence.detail.clone()
     }
@@ -317,7 +324,13 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     let has_status = occurrence.finding.subjects.contains(&Subject::Status);
     let mut text = occurrence.detail.clone() + ".";
     match occurrence.finding.kind {
-        _ if is_result_of_call(finding) => return None,
+        _ if quotes_status_of_call(finding) => {
+            let symptoms = finding.violation()?.symptoms.iter();
+            let in_rows = symptoms.filter(|symptom| symptom.table.is_some());
+            let rows = Vec::from_iter(in_rows.map(|symptom| symptom.text.clone()));
+            let shown = (!rows.is_empty()).then(|| some_of(&rows, false))?;
+            return Some(format!("Unlike when they run one after another, {shown}."));
+        }
         FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
         // The answers have named the request that failed, and its route follows the label.
         FindingKind::Error | FindingKind::Failed => {
