@@ -46,6 +46,26 @@ def test_method_that_does_not_flush():
         session.get(stock.Item, 1).add()
 
 
+def test_method_whose_caller_locks_and_flushes():
+    with stock.sessions.begin() as session:
+        session.get(stock.Item, 1).remove()
+
+
+@pytest.mark.parametrize("function", [stock.take_and_flush, stock.take_without_flush])
+def test_global_session(function):
+    function()
+    stock.current.commit()
+    stock.current.remove()
+
+
+def test_a_method_with_a_lock_and_one_without():
+    with stock.sessions() as session:
+        item = session.get(stock.Item, 1)
+        item.add_locked()
+        session.commit()
+        item.add_stale()
+
+
 def async_sessions():
     engine = create_async_engine(URL.set("postgresql+asyncpg"), poolclass=NullPool)
     return async_sessionmaker(engine)
@@ -62,3 +82,11 @@ def test_asynchronous_session_and_object():
 def test_coroutine():
     stock.async_sessions = async_sessions()
     asyncio.run(stock.take_async())
+
+
+def test_coroutine_that_does_not_flush():
+    async def run():
+        async with async_sessions().begin() as session:
+            await stock.double(await session.get(stock.Item, 1))
+
+    asyncio.run(run())

@@ -2,11 +2,12 @@
 
 import flask
 from sqlalchemy import Column, Integer, select
-from sqlalchemy.orm import declarative_base, sessionmaker
+from sqlalchemy.orm import declarative_base, object_session, scoped_session, sessionmaker
 
 Base = declarative_base()
 app = flask.Flask(__name__)
 sessions = sessionmaker()
+current = scoped_session(sessions)
 async_sessions = None
 
 
@@ -17,6 +18,17 @@ class Item(Base):
 
     def add(self):
         self.count += 1
+
+    def remove(self):
+        self.count -= 1
+
+    def add_locked(self):
+        object_session(self).refresh(self, with_for_update=True)
+        self.count += 2
+
+    def add_stale(self):
+        self.count += 3
+        object_session(self).commit()
 
 
 @app.cli.command("restock")
@@ -30,9 +42,18 @@ def take(session):
     session.commit()
 
 
+def take_and_flush():
+    current.get(Item, 1).count -= 1
+    current.flush()
+
+
+def take_without_flush():
+    current.get(Item, 1).count -= 1
+
+
 def take_locked():
     session = sessions()
-    session.get(Item, 1, with_for_update=True).count -= 1
+    session.get(Item, 1, with_for_update=True).remove()
     session.commit()
     # This leaves a transaction open.
     return session.get(Item, 1, with_for_update=True).count
@@ -47,3 +68,7 @@ async def take_async():
 async def halve(session, item):
     item.count //= 2
     await session.flush()
+
+
+async def double(item):
+    item.count *= 2

@@ -45,6 +45,11 @@ _MIXED_CHANGES = (
     "flush the session before the request",
 )
 
+_UNFLUSHED_ASYNC = (
+    "it leaves its changes unflushed in an asynchronous session",
+    "add a test of a caller that flushes or commits them",
+)
+
 _UNSHARED_CACHE = (
     "The requests did not share the caches of cachelib, so a lock in one had no effect. To share "
     "them, install a synchronous driver, such as psycopg or PyMySQL."
@@ -59,6 +64,8 @@ _SESSION_CLASSES = (
 
 # In a fork, the sessions and connections that the test has lent to the application.
 _lent: list[Any] = []
+# In a fork, the instances of ``scoped_session``.
+_registries: list[Any] = []
 # In a fork, the objects that have been taken out of each asynchronous session.
 _detached: dict[Any, list[Any]] = {}
 
@@ -76,7 +83,30 @@ def install() -> None:
     sqlalchemy.event.listen(engine, "release_savepoint", _adapter.before_commit)
     sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
     sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
+    if recorder.session.is_noting:
+        state = import_module("sqlalchemy.orm.state").InstanceState
+        for owner, name in [(state, "_modified_event"), (session, "add"), (session, "delete")]:
+            setattr(owner, name, _noting_write(getattr(owner, name)))
     databases.append(_adapter)
+
+
+def _noting_write(change: Any) -> Any:
+    """Makes a change to a session or to one of its objects count as a write, for `locks`.
+
+    The function that makes the change has often returned when its caller flushes the session.
+    """
+
+    @functools.wraps(change)
+    def note_and_change(owner: Any, *arguments: Any, **keywords: Any) -> Any:
+        __tracebackhide__ = True
+        # The state of an object that is in no session has no such ID.
+        if recorder.session.running and getattr(owner, "session_id", True):
+            with guard:
+                for request in list(recorder.session.running):
+                    request.locks.note_write(request.stack())
+        return change(owner, *arguments, **keywords)
+
+    return note_and_change
 
 
 class _Adapter(Database):
@@ -97,6 +127,8 @@ class _Adapter(Database):
         self._passed: list[object] = []
         # Whether the call has got one of those or a session, so that its caller would commit.
         self._commits_call = False
+        # The transactions of the sessions in which the call has written.
+        self._written_in: weakref.WeakSet[Any] = weakref.WeakSet()
         self._caches = cachelib.Snapshot()
 
     def defers(self, request: Request) -> bool:
@@ -116,23 +148,50 @@ class _Adapter(Database):
         states = (vars(each).get("_sa_instance_state") for each in objects if type(each) in mapped)
         self._arguments = [each for each in dict.fromkeys(states) if each and each.persistent]
         self._commits_call = has_session or bool(self._arguments)
+        self._written_in.clear()
         call.is_internal |= has_session
         call.hints["loads_arguments"] = bool(self._arguments)
 
     def record_deferred_writes(self, call: Call) -> None:
-        # The rows of an asynchronous session can be read only while it sends a statement.
-        if self._commits_call and not any(map(_async_proxy, _sessions())):
+        if call.is_job and not self._commits_call:
+            return
+        sent = len(call.statements)
+        if not any(map(_async_proxy, _sessions())):
             self.record_unflushed(call)
+        elif not any(map(recorder.may_write, call.statements)) and self._has_new_changes():
+            # The rows of an asynchronous session can be read only while it sends a statement.
+            call.skip(*_UNFLUSHED_ASYNC)
+            self.record_unflushed(call)
+        if self._commits_call:
+            return
+        is_open = any(each.is_active for each in self._written_in)
+        if len(call.statements) > sent or (is_open and not _has_replaced_commit()):
+            # It has left its writes in a session that it has found by itself, such as `db.session`.
+            call.hints["leaves_commit"] = call.is_internal = True
+
+    def _has_new_changes(self) -> bool:
+        """Returns whether a session has unflushed changes that it lacked when the call began."""
+        changes = ((_changes(each), self._unflushed.get(each.hash_key)) for each in _sessions())
+        return any(now and now != earlier for now, earlier in changes)
 
     def replay_call(self, call: Call) -> Response:
         def load() -> None:
             call.load_arguments(lambda: all(map(_refresh, self._passed)))
 
+        def commit() -> None:
+            if leaves_commit := call.hints.get("leaves_commit", False):
+                # No caller can commit a session that the function has kept to itself.
+                for registry in _registries:
+                    # The registry of another application may have no current scope.
+                    with contextlib.suppress(RuntimeError):
+                        _lent.extend([registry()] if registry.registry.has() else [])
+            finish(commits=self._commits_call or leaves_commit)
+
         def run() -> object:
             try:
                 load()
                 value = call.invoke()
-                finish(commits=self._commits_call)
+                commit()
                 return value
             finally:
                 _end_transactions()
@@ -141,7 +200,7 @@ class _Adapter(Database):
             try:
                 await run_sync(load)
                 value = await call.invoke()
-                await run_sync(lambda: finish(commits=self._commits_call))
+                await run_sync(commit)
                 return value
             finally:
                 await run_sync(_end_transactions)
@@ -151,16 +210,16 @@ class _Adapter(Database):
     def before_statement(
         self, connection: Any, cursor: Any, sql: str, _: object, context: Any, __: object
     ) -> None:
-        if getattr(context, "isddl", False):
-            # Each test may have tables of its own under the same names.
-            recorder.session.known_writes.clear()
-        query = getattr(getattr(context, "compiled", None), "statement", None)
-        is_locking = getattr(query, "_for_update_arg", None) is not None
-        if is_locking and connection.dialect.name == "sqlite":
-            # The races will have the clause that this dialect leaves out.
-            sql += " FOR UPDATE"
-        if recorder.session.test and not recorder.session.running:
-            with guard:
+        with guard:
+            if getattr(context, "isddl", False):
+                # Each test may have tables of its own under the same names.
+                recorder.session.known_writes.clear()
+            query = getattr(getattr(context, "compiled", None), "statement", None)
+            is_locking = getattr(query, "_for_update_arg", None) is not None
+            if is_locking and connection.dialect.name == "sqlite":
+                # The races will have the clause that this dialect leaves out.
+                sql += " FOR UPDATE"
+            if recorder.session.test and not recorder.session.running:
                 calls.note_other_statement(sql, sys._getframe(), lambda: _transaction(connection))
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
@@ -170,6 +229,8 @@ class _Adapter(Database):
             if recorded is not request or not request.is_wanted:
                 return
             self._check_database(connection.engine)
+            if isinstance(request, Call) and recorder.may_write(sql):
+                self._written_in.update(filter(None, [_owner(connection)]))
             if request.needs_state(sql):
                 self._read_state(request, connection.engine, connection.connection, cursor)
 
@@ -413,11 +474,23 @@ def _refresh(instance: Any) -> bool:
     return True
 
 
+def _owner(connection: Any) -> Any:
+    """Returns the transaction of the session that is using a connection, if one is."""
+    owners = (each.get_transaction() for each in _sessions())
+    return next((t for t in owners if t and connection in t._connections), None)
+
+
+def _has_replaced_commit() -> bool:
+    """Returns whether the test keeps a session from committing; see `_restore_methods`."""
+    registries = _sqlalchemy.instances("sqlalchemy.orm", "scoped_session")
+    sessions = [*_sessions(), *filter(None, map(_async_proxy, _sessions())), *registries]
+    return any("commit" in vars(each) for each in sessions)
+
+
 def _transaction(connection: Any) -> locks.IsHeld:
     """Returns a function that tells whether the present transaction is still open."""
     # The connection's transaction may be one that the test keeps open around all its sessions.
-    owners = (each.get_transaction() for each in _sessions())
-    owner = next((t for t in owners if t and connection in t._connections), None)
+    owner = _owner(connection)
     transaction = owner or connection.get_transaction()
     # Only that of a session can be referred to weakly, and it would keep the session alive.
     current = weakref.ref(owner) if owner else lambda: transaction
@@ -592,7 +665,8 @@ def _forget_sqlite_listeners() -> None:
 def _free_sessions(connections: list[Any]) -> None:
     """Takes the sessions out of the test's transactions, without sending anything."""
     orm = import_module("sqlalchemy.orm")
-    for registry in _sqlalchemy.instances("sqlalchemy.orm", "scoped_session"):
+    _registries[:] = _sqlalchemy.instances("sqlalchemy.orm", "scoped_session")
+    for registry in _registries:
         _restore_methods(registry)
     for session in _sessions():
         _sqlalchemy.keep(vars(session).copy())
