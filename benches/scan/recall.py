@@ -56,12 +56,8 @@ class Outcome(Enum):
 
 
 def findings(report: list[Object]) -> list[Object]:
-    """Returns the errors and warnings among the objects of a JSON report."""
-    return [
-        each
-        for each in report
-        if each["type"] == "finding" and each["level"] in ("error", "warning")
-    ]
+    """Returns the errors among the objects of a JSON report."""
+    return [each for each in report if each["type"] == "finding" and each["level"] == "error"]
 
 
 def repeats(finding: Object, old: Object) -> bool:

@@ -355,25 +355,20 @@ fn the_acts_after_one_read_are_one_finding_whose_lines_are_accepted_separately()
 }
 
 #[test]
-fn a_race_that_assumes_a_caller_is_a_warning_unless_another_race_shows_its_line() {
+fn a_race_that_assumes_a_caller_says_so_unless_another_race_shows_its_line() {
     let mut assumed = race_after_read("call pay", FindingKind::Lost, None, 20);
     assumed.occurrences[0].assumes_caller = true;
-    let scan = scan_of(vec![assumed.clone()]);
-    let findings = Findings::new(&scan, &Policy::default());
-    let text = render(&findings, false);
-    assert!(findings.status().is_success());
-    assert!(text.starts_with("warning[check-then-update]") && text.contains("0 errors, 1 warning"));
-    assert!(text.contains("unless its caller holds a lock") && !text.contains("1 note"));
-
-    let scan = scan_of(vec![
-        assumed,
-        race_after_read("POST /pay", FindingKind::Answer, None, 20),
-    ]);
-    let findings = Findings::new(&scan, &Policy::default());
-    assert_eq!(
-        (findings.new.len(), findings.new[0].level()),
-        (1, Level::Error)
-    );
+    let request = race_after_read("POST /pay", FindingKind::Answer, None, 20);
+    for (races, is_assumed) in [
+        (vec![assumed.clone()], true),
+        (vec![assumed, request], false),
+    ] {
+        let scan = scan_of(races);
+        let findings = Findings::new(&scan, &Policy::default());
+        let text = render(&findings, false);
+        assert!(text.starts_with("error[check-then-update]") && !findings.status().is_success());
+        assert_eq!(text.contains("unless its caller holds a lock"), is_assumed);
+    }
 }
 
 #[test]
@@ -903,7 +898,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"warnings":0,"writing":9}
+        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

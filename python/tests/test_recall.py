@@ -36,7 +36,6 @@ def finding(location, caller=None, **changes):
     ("edited", "expected"),
     [
         (finding(place(3)), Outcome.RIGHT_LINE),
-        (finding(place(3), level="warning"), Outcome.RIGHT_LINE),
         (finding(place(9), caller=place(2)), Outcome.RIGHT_LINE),
         (finding(place(4)), Outcome.FOUND),
         (finding(place(3, "shop/cart.py")), Outcome.FOUND),

@@ -3,8 +3,11 @@
 import asyncio
 import collections
 import datetime
+import shutil
+import subprocess
 import sys
 import types
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -187,13 +190,19 @@ def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, monkeypatc
     assert locks.always_locked(request.locks.visits) == {sources.place(shop._private.__code__)}
 
 
-def test_a_call_under_a_lock_of_its_test_assumes_a_caller(shop, record):
+def test_a_call_under_a_lock_of_its_test_is_skipped(shop, record):
     def test():
         shop.write()
-        calls.note_other_statement("SELECT n FROM t FOR UPDATE", sys._getframe())
+        calls.note_other_statement("SELECT pg_advisory_lock(1)", sys._getframe())
+        shop.write()
+        is_open = lambda: True  # noqa: E731
+        calls.note_other_statement("SELECT n FROM t FOR UPDATE", sys._getframe(), lambda: is_open)
         shop.write()
 
-    assert [each.is_internal for each in record(test).requests] == [False, True]
+    free, perhaps_locked, locked = record(test).requests
+    assert (free.is_internal, perhaps_locked.is_internal) == (False, True)
+    assert perhaps_locked.reason == "the scan has stopped"
+    assert locked.reason == "its test takes a lock before it calls it"
 
 
 def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):
@@ -290,18 +299,33 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
         "call billing.models.Account.save",
         "call billing.models.Account.deposit",
     }
-    assert (summary["skipped"], summary["warnings"]) == (1, 1)
-    assert "warning: billing_account.balance is 5 instead of 10" in result.stdout
+    assert summary["skipped"] == 1
+    assert "billing_account.balance is 5 instead of 10" in result.stdout
 
 
 @pytest.mark.long
 def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     arguments = [*PYTEST, "sqlalchemy_suite.py"]
     result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))
-    assert "6 passed" in result.stdout
-    errors = {"call stock.restock", "call stock.take_async"}
-    assert routes == errors | {"call stock.take", "call stock.Item.add", "call stock.halve"}
-    assert (summary["skipped"], summary["errors"], summary["warnings"]) == (0, 2, 3)
+    assert "11 passed" in result.stdout
+    racy = "restock take take_async take_and_flush take_without_flush Item.add Item.add_stale halve"
+    assert routes - {"call stock.Item.add_locked"} == {f"call stock.{n}" for n in racy.split()}
+    # The lock of `add_locked` gets no blame for its race with `add_stale`.
+    # `remove` and `double` are skipped.
+    assert (summary["skipped"], summary["errors"]) == (2, 8)
+
+
+@pytest.mark.long
+def test_sqlalchemy_may_be_imported_during_a_test(scan, real_server):  # noqa: F811
+    assert "call lazy.add" in scan("scan_calls", *PYTEST, "lazy_suite.py")[1]
+
+
+@pytest.mark.long
+def test_a_report_outside_the_project_does_not_rename_its_tests(tmp_path, real_server):
+    project = shutil.copytree(Path(__file__).with_name("scan_calls"), tmp_path / "project")
+    options = ["--rowlock-on=postgres", "--rowlock-output", tmp_path / "report.txt"]
+    subprocess.run([sys.executable, *PYTEST, "lazy_suite.py", *options], cwd=project)
+    assert "Raced 1 of 1 direct call" in (tmp_path / "report.txt").read_text()
 
 
 def test_a_mock_is_named_after_what_it_replaces_or_its_variable():

@@ -25,9 +25,6 @@ const PACKAGE_DIRECTORIES: [&str; 3] = ["site-packages", "dist-packages", "node_
 pub enum Level {
     /// The check or the act is a line of the project, or its lines are unknown.
     Error,
-    /// Like an error, but the race is that of a direct call whose real caller may hold a lock. This never fails
-    /// a scan.
-    Warning,
     /// The races lie entirely in libraries. This never fails a scan.
     Note,
 }
@@ -37,7 +34,6 @@ impl Level {
     pub fn name(self) -> &'static str {
         match self {
             Level::Error => "error",
-            Level::Warning => "warning",
             Level::Note => "note",
         }
     }

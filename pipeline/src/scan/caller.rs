@@ -9,8 +9,8 @@ use rowlock_reports::scan::MISSING_ROW;
 /// What a direct call leaves to its caller. The default, as for a request, is nothing.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Caller {
-    /// Whether the function is made to be a part of a larger transaction: it is private, gets a session, or runs
-    /// under a lock of its test.
+    /// Whether the function is made to be a part of a larger transaction: it is private, gets a session, or
+    /// leaves its commit to the caller.
     is_internal: bool,
     /// The name and the line of the function's definition, if the scan loads model objects for it. Those
     /// queries have this place in their call stacks.

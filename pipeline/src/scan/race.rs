@@ -501,7 +501,9 @@ impl RaceAttempt<'_> {
                 checker.add_outcome(selected, outcome, None, elapsed, &mut details);
                 checker.add_advice(selected.case, &mut details);
                 if let Some(fixes) = &mut details.fixes {
-                    fixes.is_postponed = self.assignment.is_brief && !violation.is_for_review();
+                    fixes.is_postponed = self.assignment.is_brief
+                        && !violation.is_for_review()
+                        && !occurrence.assumes_caller;
                 }
                 // A search on a server has shown each of its violations twice.
                 let server = self.report.server.clone().filter(|_| self.is_on_server);
@@ -532,7 +534,9 @@ impl RaceAttempt<'_> {
         let checker = self.context.checker();
         let position = self.assignment.position;
         for (occurrence, violation) in self.report.occurrences.iter_mut().zip(reported(found)) {
+            // The lock of such a race belongs in the caller, and a trial could only change the scan's own query.
             let is_wanted = occurrence.is_new_error()
+                && !occurrence.assumes_caller
                 && !violation.is_for_review()
                 && lock(self.context.results).wants_fixes(position, self.spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {

@@ -10,7 +10,6 @@ use crate::site::Level;
 fn heading(level: Level) -> &'static str {
     match level {
         Level::Error => "Errors",
-        Level::Warning => "Warnings",
         Level::Note => "Notes",
     }
 }
@@ -19,7 +18,6 @@ fn heading(level: Level) -> &'static str {
 pub(super) fn tone(level: Level) -> &'static str {
     match level {
         Level::Error => "bad",
-        Level::Warning => "warn",
         Level::Note => "info",
     }
 }

@@ -53,12 +53,11 @@ fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
 ///
 /// One common read is not enough, since a chain of such findings could connect unrelated races. The line with
 /// the most reads is shown, and among equals that of `check-then-insert`, which is the common check itself.
-/// An error is never hidden behind a warning, nor a violation behind a finding for review.
+/// A violation is never hidden behind a finding for review.
 pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
     let is_violation = |finding: &Finding<'_>| finding.occurrence.finding.kind.is_violation();
     findings.sort_by_cached_key(|finding| {
         (
-            finding.level(),
             !is_violation(finding),
             Reverse(reads(finding).len()),
             finding.rule(),

@@ -29,7 +29,7 @@ pub(super) fn title(finding: &Finding<'_>) -> String {
 /// Names one difference from the serial runs. For the note, it counts the races instead.
 pub(super) fn message(finding: &Finding<'_>) -> String {
     match finding.level() {
-        Level::Error | Level::Warning => race_message(finding),
+        Level::Error => race_message(finding),
         Level::Note => note_message(finding),
     }
 }
@@ -128,7 +128,7 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
 pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     let lines = finding.distinct_lines();
     let count = finding.distinct_races().len();
-    let here = (finding.level() != Level::Note && count > 1).then(|| {
+    let here = (finding.level() == Level::Error && count > 1).then(|| {
         format!("This is one of {count} races here, and the others may need their own fixes.")
     });
     let elsewhere = lines[1..].iter().map(|part| {
@@ -215,17 +215,18 @@ pub(super) fn long_form(finding: &Finding<'_>, options: &RenderOptions) -> Strin
     paragraph(&title(finding), options.palette.strong, options) + "\n" + &bodies.join("\n")
 }
 
-/// Returns the sentences that say why a finding has no source line, and that it does not fail the scan.
+/// Returns the sentences that say why a finding has no source line, what it assumes, and that it does not fail the scan.
 pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let is_unfinished = finding.occurrence.blame.is_empty() && cut(finding.race).is_some();
     let is_tolerated = finding.level() == Level::Error && finding.status.is_success();
+    let assumes_caller = finding.occurrences().all(|(_, found)| found.assumes_caller);
     let sentences = [
         is_unfinished.then_some(
             "Its lines are unknown. The race was cut short, so repeating it with more time may find them.",
         ),
-        (finding.level() == Level::Warning).then_some(
+        (finding.level() == Level::Error && assumes_caller).then_some(
             "This can happen in the function unless its caller holds a lock. The scan called it without \
-             one. A query at its `def` is the scan's own, and loads the arguments.",
+             one. Any query shown at its `def` is the one with which the scan loaded the arguments.",
         ),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];

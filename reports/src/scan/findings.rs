@@ -64,10 +64,10 @@ impl<'a> Finding<'a> {
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
-                occurrence.level(),
                 !(adds_rows && occurrence.finding.kind.is_violation()),
                 occurrence.finding.kind,
                 occurrence.blame.is_empty(),
+                occurrence.assumes_caller,
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 !race.race.basis.is_plain(),
@@ -83,7 +83,7 @@ impl<'a> Finding<'a> {
             others: all.collect(),
             status: match occurrence.level() {
                 Level::Error => fail_on.status(Some(&occurrence.finding)),
-                Level::Warning | Level::Note => Status::Pass,
+                Level::Note => Status::Pass,
             },
             number: None,
         })
@@ -300,7 +300,7 @@ fn explanation<'a>(
         .filter(|other| other.finding.covers(own));
     narrower
         .chain(wider)
-        .find(|other| other.level() <= unexplained.level() && !other.blame.is_empty())
+        .find(|other| other.level() == Level::Error && !other.blame.is_empty())
 }
 
 /// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.
@@ -308,7 +308,7 @@ fn explanation<'a>(
 pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
-    /// The findings that are not accepted: the errors and the warnings by their numbers, and then the note.
+    /// The findings that are not accepted: the errors in the order of their numbers, and then the note.
     pub new: Vec<Finding<'a>>,
     /// The findings that a comment or the baseline accepts.
     pub accepted: Vec<Finding<'a>>,

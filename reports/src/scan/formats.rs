@@ -38,7 +38,6 @@ fn annotation(finding: &Finding<'_>) -> Annotation {
         level: match finding.level() {
             Level::Error if finding.status.is_success() => "warning",
             Level::Error => "error",
-            Level::Warning => "warning",
             Level::Note => "notice",
         },
         file: location.map(|(file, _)| file.to_owned()),
@@ -314,7 +313,6 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "server_starts": scan.cost.server_starts,
         "new": findings.new.len(),
         "errors": findings.of_level(Level::Error).count(),
-        "warnings": findings.of_level(Level::Warning).count(),
         "accepted": findings.accepted.len(),
         "failing": findings.new.iter().filter(|finding| !finding.status.is_success()).count(),
         "unmatched": findings.unmatched,
@@ -354,7 +352,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
         ..html::Run::from_violation(violation)
     });
     let mut notes = match finding.level() {
-        Level::Error | Level::Warning => describe::others(finding, true),
+        Level::Error => describe::others(finding, true),
         Level::Note => describe::library_races(finding).collect(),
     };
     notes.extend(describe::caveats(finding));

@@ -293,7 +293,6 @@ impl Occurrence {
     pub fn level(&self) -> Level {
         match self.site.owner {
             Owner::Library(_) => Level::Note,
-            _ if self.assumes_caller => Level::Warning,
             Owner::Project(_) | Owner::Unknown => Level::Error,
         }
     }

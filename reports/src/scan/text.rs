@@ -15,7 +15,7 @@ use crate::status::Status;
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
-/// The number of errors or warnings that are printed with their source lines. The index lists all.
+/// The number of errors that are printed with their source lines. The index lists all.
 const ERRORS_SHOWN: usize = 3;
 /// The number of errors that must differ only in one table for the report to suggest that it is a log.
 const ERRORS_IN_A_LOG: usize = 3;
@@ -41,15 +41,8 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
             blocks.push(heading + "\n" + &index(&findings.accepted, options));
         }
     } else {
-        let numbered = findings
-            .new
-            .iter()
-            .filter(|finding| finding.number.is_some());
-        blocks.extend(
-            numbered
-                .take(ERRORS_SHOWN)
-                .map(|finding| describe::short_form(finding, options)),
-        );
+        let errors = findings.of_level(Level::Error).take(ERRORS_SHOWN);
+        blocks.extend(errors.map(|error| describe::short_form(error, options)));
     }
     blocks.push(summary(findings, options));
     blocks.join("\n")
@@ -100,13 +93,7 @@ fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
             .map_or(String::new(), |number| number.to_string());
         let gap = padding(position, position_width);
         let position = paint(options.palette.strong, position);
-        let level = if error.level() == Level::Warning {
-            "warning: "
-        } else {
-            ""
-        };
-        out +=
-            &format!("{number:>digits$} {position}{gap}  {rule:rule_width$}  {level}{message}\n");
+        out += &format!("{number:>digits$} {position}{gap}  {rule:rule_width$}  {message}\n");
     }
     out.extend(
         notes
@@ -429,16 +416,10 @@ fn count_findings(findings: &Findings<'_>) -> String {
     if let tolerated @ 1.. = errors().filter(|error| error.status.is_success()).count() {
         text += &format!(" ({} not failing, because of --fail-on)", number(tolerated));
     }
-    if let warnings @ 1.. = findings.of_level(Level::Warning).count() {
-        text += &format!(", {}", pluralize(warnings as u64, "warning"));
-        if errors().next().is_none() {
-            text += &format!(" (details: {} show N)", findings.program);
-        }
-    }
     if !findings.accepted.is_empty() {
         text += &format!(", {} accepted", number(findings.accepted.len()));
     }
-    if errors().next().is_none() && findings.of_level(Level::Note).next().is_some() {
+    if errors().next().is_none() && !findings.new.is_empty() {
         text += &format!(", 1 note (details: {} show note)", findings.program);
     }
     text + ". "

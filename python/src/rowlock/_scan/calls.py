@@ -1,7 +1,7 @@
 """Records every call from a test into the application that writes, like a request.
 
 In a race, the scan acts as the caller: it first loads the rows of the model objects that it passes.
-A function is left out only if all its recorded callers hold a lock; see `locks`.
+A function is left out if all its recorded callers hold a lock; see `locks`.
 
 A call begins at the outermost frame of the application, which may be that of a library's decorator
 such as ``atomic``. The process forks there. The rows are read only before the first write, since
@@ -57,6 +57,10 @@ _LOCKED = (
     "every request or call that runs it in the tests takes a lock first",
     "if production also runs it alone, scan its test alone",
 )
+_LOCKED_BY_TEST = (
+    "its test takes a lock before it calls it",
+    "if production calls it without a lock, do so in a test too",
+)
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
@@ -75,8 +79,8 @@ class Call(Request):
         is_job: Whether it is a task or a command. Production calls any other function from its own
             code or for a request, perhaps in a transaction.
         request: The request of Django among its arguments. It is a view if it returns a response.
-        is_internal: Whether it is private, gets a session or runs under a lock of its test. Unless
-            it is a job, it is then made to be a part of some caller's transaction.
+        is_internal: Whether it is private, gets a session, leaves a commit to its caller or may run
+            under a lock of its test. Unless it is a job, it then relies on some caller.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again.
         earlier_calls: How many calls of the function its test has recorded before it.
@@ -91,9 +95,7 @@ class Call(Request):
         owner = _owner(target, self.arguments) or object
         is_in_command = sources.inherits(owner, "django.core.management.base", "BaseCommand")
         self.is_job = caller.is_runner or (is_in_command and target.__name__ == "handle")
-        is_private = target.__name__.startswith("_") and not target.__name__.endswith("__")
-        has_lock = any(is_held() for is_held in getattr(session.test, "own_locks", ()))
-        self.is_internal = is_private or has_lock
+        self.is_internal = target.__name__.startswith("_") and not target.__name__.endswith("__")
         if isinstance(target, FunctionType) and not self.is_job:
             self.locks.outer = sources.place(target.__code__)
         self._has_result = not (caller.is_runner or is_in_command)
@@ -182,6 +184,11 @@ def begin(start: FrameType) -> bool:
     with guard:
         if call := _recognize(start, caller):
             frame, _running = start, call.__enter__(start)
+            held = [each for each in getattr(session.test, "own_locks", ()) if each()]
+            # A lock whose release is not observed may be gone by now, and so excuses no call.
+            call.is_internal |= bool(held)
+            if not call.is_job and any(each is not locks.until_the_end for each in held):
+                call.skip(*_LOCKED_BY_TEST)
             if call.locks.outer in session.locked_functions:
                 call.skip(*_LOCKED)
             with call.guard():
