@@ -26,7 +26,7 @@ use super::session::is_session_text;
 use super::spec::{RaceSpec, script_for_simulator};
 use super::time_shift::TimeShift;
 use super::warm::WarmForks;
-use super::{ScanObserver, ScanOptions, lock};
+use super::{ScanObserver, ScanOptions, lock, rival};
 use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
 use crate::fixes::Surroundings;
 use crate::run::check::{Checker, remember_secrets};
@@ -484,7 +484,7 @@ impl RaceAttempt<'_> {
         let policy = &self.context.options.check.policy;
         // The report also has the message and the detail of an accepted occurrence.
         remember_secrets(selected, found);
-        for violation in reported(found) {
+        for violation in reported(self.spec, found) {
             let mut occurrence = Occurrence::new(violation, self.spec.state.database);
             let mut requests = self.spec.requests.iter();
             occurrence.assumes_caller = requests.any(|request| {
@@ -533,7 +533,12 @@ impl RaceAttempt<'_> {
     ) {
         let checker = self.context.checker();
         let position = self.assignment.position;
-        for (occurrence, violation) in self.report.occurrences.iter_mut().zip(reported(found)) {
+        for (occurrence, violation) in self
+            .report
+            .occurrences
+            .iter_mut()
+            .zip(reported(self.spec, found))
+        {
             // The lock of such a race belongs in the caller, and a trial could only change the scan's own query.
             let is_wanted = occurrence.is_new_error()
                 && !occurrence.assumes_caller
@@ -559,9 +564,14 @@ impl RaceAttempt<'_> {
 }
 
 /// Returns the violations of a search that become occurrences.
-fn reported(found: &Exploration) -> impl Iterator<Item = &Violation> {
-    let violations = found.violations();
-    violations.filter(|violation| !is_session_text(violation))
+fn reported<'a>(
+    spec: &RaceSpec,
+    found: &'a Exploration,
+) -> impl Iterator<Item = &'a Violation> + use<'a> {
+    let has_rival = spec.race.basis.has_rival();
+    found.violations().filter(move |violation| {
+        !(is_session_text(violation) || has_rival && rival::rests_on_cache(&violation.blame))
+    })
 }
 
 /// The verdict of a search apart from its violations, or the reason that it has none.

@@ -8,10 +8,12 @@ mod values;
 
 use std::collections::HashSet;
 
+use rowlock_model::blame::Blame;
 use rowlock_model::{Row, Value, redact};
 use rowlock_oracle::{KnownTurn, TurnPosition, compared_columns};
 use rowlock_real::proxy::Swap;
 use rowlock_real::search::ProbedTurn;
+use rowlock_reports::blame::has_check;
 use rowlock_reports::scan::Opponent;
 
 pub(super) use self::values::carried;
@@ -154,4 +156,32 @@ fn rows_of_both<'a>(
         updated.chain(deleted).map(|rows| (&change.table, rows))
     });
     changed.filter_map(move |(table, (old, new))| written.contains(&(table, old)).then_some(new))
+}
+
+/// Returns whether the only stale values of a race have come from the cache. Such a race says nothing about a rival.
+///
+/// The application computes its cache keys from the original values, so a request and its rival use the same keys.
+/// For example, they share one limit on the mails to an address, although in production each would have its own.
+pub(super) fn rests_on_cache(blame: &[Blame]) -> bool {
+    !blame.is_empty() && !blame.iter().any(has_check)
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::blame::{BlameKind, BlamedStatement};
+
+    use super::*;
+
+    #[test]
+    fn a_race_rests_on_the_cache_if_it_has_an_act_but_no_check() {
+        let pair = |check| Blame {
+            kind: BlameKind::StaleRead,
+            check: BlamedStatement::new(check, None),
+            act: BlamedStatement::new(1, None),
+            interference: None,
+        };
+        assert!(rests_on_cache(&[pair(1)]));
+        assert!(!rests_on_cache(&[pair(0), pair(1)]));
+        assert!(!rests_on_cache(&[]));
+    }
 }
