@@ -178,11 +178,11 @@ def world(has_overlay, real_server):
 
 
 @functools.cache
-def without_scan(*routes):
-    """Returns the files and the calls after the tests alone have run twice, as in a scan."""
+def without_scan(*routes, passes=2):
+    """Returns the files and the calls after the tests alone have run once for each pass."""
     with contextlib.ExitStack() as stack:
         world = World(stack)
-        for _ in range(2):
+        for _ in range(passes):
             assert world.start(world.tests(), routes).wait() == 0
         return world.files(), world.calls()
 
@@ -202,7 +202,8 @@ def assert_skips_name_their_causes(world):
 )
 def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world):
     world.start(world.pytest_scan()).wait()
-    assert (world.files(), world.calls()) == without_scan(*ROUTES)
+    # The tests change files, so they run for their notes, their copies and their pairs.
+    assert (world.files(), world.calls()) == without_scan(*ROUTES, passes=3)
     assert_skips_name_their_causes(world)
     world.wait_until_clean()
 
