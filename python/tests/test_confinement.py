@@ -178,12 +178,12 @@ def world(has_overlay, real_server):
 
 
 @functools.cache
-def without_scan(*routes, passes=2):
-    """Returns the files and the calls after the tests alone have run once for each pass."""
+def without_scan(scanned):
+    """Returns the files and the calls after the tests of each pass of a scan have run alone."""
     with contextlib.ExitStack() as stack:
         world = World(stack)
-        for _ in range(passes):
-            assert world.start(world.tests(), routes).wait() == 0
+        for line in (scanned.project / "passes").read_text().splitlines():
+            assert world.start(world.tests(), line.split()).wait() == 0
         return world.files(), world.calls()
 
 
@@ -202,8 +202,10 @@ def assert_skips_name_their_causes(world):
 )
 def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world):
     world.start(world.pytest_scan()).wait()
-    # The tests change files, so they run for their notes, their copies and their pairs.
-    assert (world.files(), world.calls()) == without_scan(*ROUTES, passes=3)
+    assert (world.files(), world.calls()) == without_scan(world)
+    # Only the tests that change files run a third time, for their pairs.
+    noted, copied, paired = map(str.split, (world.project / "passes").read_text().splitlines())
+    assert sorted(noted) == sorted(copied) == sorted(ROUTES) and set(paired) < set(ROUTES)
     assert_skips_name_their_causes(world)
     world.wait_until_clean()
 
@@ -237,7 +239,7 @@ def test_a_killed_scan_leaves_nothing(world, kind):
     world.wait_until_clean()
     after = world.files()
     if kind == "pytest":
-        assert (after, world.calls()) == without_scan(*routes)
+        assert (after, world.calls()) == without_scan(world)
     else:
         assert after.pop("results") and after == before
         assert set(world.calls().values()) == {0}

@@ -43,14 +43,22 @@ for route in effects.BY_ROUTE:
 metadata.create_all(engine)
 
 
+def log(text):
+    """Adds to the file ``passes``, which has a line with the routes of each run of the tests."""
+    with open("passes", "a") as file:
+        file.write(text)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def open_files():
     effects.open_files()
     yield
+    log("\n")
     effects.inherited["audit"].close()
     Path("results").write_text("The tests write their own files.")
 
 
 @pytest.mark.parametrize("route", ROUTES)
 def test_route(route):
+    log(f"{route} ")
     assert app.test_client().post(route).status_code == 201
