@@ -384,24 +384,13 @@ fn a_program_may_connect_anew_for_every_statement() {
 }
 
 #[test]
-fn removed_options_name_their_replacements() {
-    for option in ["--clock=1", "--sleeps=0", "--virtual-time=off"] {
-        assert_reports(
-            &run(directory().path(), &[option], "true"),
-            2,
-            &["--delays"],
-        );
-    }
-    for (top, own) in [("bounds = { clock = 1 }", ""), ("", "virtual_time = 'off'")] {
-        let directory = directory();
-        let file = format!(
-            "title = 't'\ndatabases = ['postgres']\n{top}\n\
-             [[process]]\nname = 'p'\ncommand = ['true']\n{own}"
-        );
-        fs::write(directory.path().join("old.toml"), file).unwrap();
-        let checked = rowlock(directory.path(), &["check", "--allow-programs", "old.toml"]);
-        assert_reports(&checked, 2, &["delays"]);
-    }
+fn the_bound_on_clock_advances_of_a_program_is_rejected_in_favor_of_delays() {
+    let directory = directory();
+    let file = "title = 't'\ndatabases = ['postgres']\nbounds = { clock = 1 }\n\
+                [[process]]\nname = 'p'\ncommand = ['true']";
+    fs::write(directory.path().join("s.toml"), file).unwrap();
+    let checked = rowlock(directory.path(), &["check", "--allow-programs", "s.toml"]);
+    assert_reports(&checked, 2, &["delays"]);
 }
 
 /// Checks one instance, which must not report a line of this form.

@@ -25,8 +25,6 @@ pub struct Bounds {
     /// The maximum number of sessions that the server terminates.
     pub kills: u32,
     /// The maximum number of connections dropped with a statement in flight.
-    // The keys of the JSON output do not change.
-    #[serde(rename = "losses")]
     pub drops: u32,
     /// The maximum number of times that the clock advances to the next relevant time.
     pub clock: u32,

@@ -160,16 +160,6 @@ def test_faults_are_injected():
     two(Explorer(), increment, may_fail=True).drops(1).assert_violated(LOST_UPDATE[0])
 
 
-def test_removed_settings_name_their_replacements():
-    for removed in [
-        lambda: Explorer().clock(1),
-        lambda: Explorer().sleeps(0),
-        lambda: Explorer().process(increment, virtual_time="timers"),
-    ]:
-        with pytest.raises(TypeError, match="delays"):
-            removed()
-
-
 def test_the_isolation_level_applies(rowlock):
     report = two(rowlock, read_then_write).isolation("repeatable read").assert_violated().report
     assert "SerializationFailure" in report

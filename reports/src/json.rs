@@ -831,7 +831,7 @@ mod tests {
         ]
         .join("\n");
         expect![[r#"
-            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"losses":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
+            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
             {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
     }
 

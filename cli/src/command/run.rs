@@ -58,7 +58,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", conflicts_with = "request", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workers")]
     episodes: Option<u32>,
     /// Query that must never return a row (repeatable)
-    #[arg(long, value_name = "SQL", alias = "always")]
+    #[arg(long, value_name = "SQL")]
     never: Vec<String>,
     /// Query that must return no row once all instances have ended (repeatable)
     #[arg(long, value_name = "SQL")]
@@ -92,7 +92,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 0)]
     kills: u8,
     /// Maximum number of connections that are dropped in one run
-    #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
+    #[arg(long, value_name = "N", default_value_t = 0)]
     drops: u8,
     /// Maximum number of delays in one run: replies that overtake others, and pauses of an
     /// instance [default: 1, and more while that is cheap; 0 on SQLite]
@@ -101,13 +101,6 @@ pub(crate) struct Args {
     /// Longest pause of an instance
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     max_delay: String,
-    // These have been removed, and are accepted only to name their replacements.
-    #[arg(long, hide = true)]
-    clock: Option<String>,
-    #[arg(long, hide = true)]
-    sleeps: Option<String>,
-    #[arg(long, hide = true)]
-    virtual_time: Option<String>,
     /// Service that the program may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
     /// loopback address are explored
     #[arg(long, value_name = "ADDRESS")]
@@ -145,7 +138,6 @@ pub(crate) struct Args {
 
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
-    reject_removed_options(&args)?;
     reject_simulator_options(&args)?;
     let mut program = program_scenario(&args)?;
     let databases = databases(&args);
@@ -169,28 +161,6 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             })?)];
         check::report(Suite::select(&files, options), &config, output)
     })
-}
-
-fn reject_removed_options(args: &Args) -> Result<(), Failure> {
-    let removed = [
-        (
-            args.clock.is_some(),
-            "--clock has been removed: leases expire by default, within --delays and --max-delay",
-        ),
-        (
-            args.sleeps.is_some(),
-            "--sleeps has been removed: --delays bounds how often an instance is slow",
-        ),
-        (
-            args.virtual_time.is_some(),
-            "--virtual-time has been removed: the clocks of a program always follow the server's; \
-             use --delays 0 for a smaller search, or ROWLOCK_SUPERVISOR=off for real clocks",
-        ),
-    ];
-    match removed.into_iter().find(|(is_given, _)| *is_given) {
-        Some((_, message)) => Err(Failure::Usage(message.to_owned())),
-        None => Ok(()),
-    }
 }
 
 /// Rejects the options that need the simulator, if `--on` names a real server. SQLite has its own messages.

@@ -77,7 +77,6 @@ class Explorer:
         count: int = 1,
         name: str | None = None,
         may_fail: bool = False,
-        virtual_time: str | None = None,
         allow_services: Iterable[str] = (),
         ignore_services: Iterable[str] = (),
         allow_network: bool = False,
@@ -90,7 +89,6 @@ class Explorer:
             count: The number of processes, at most 16.
             name: Their name in reports. The default is the name of the function.
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
-            virtual_time: Removed. Any value raises `TypeError`.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
                 HTTP calls to a loopback address are explored.
             ignore_services: Further services that it may use, and that do not affect the result.
@@ -99,12 +97,6 @@ class Explorer:
         """
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
         keys |= _network.keys(allow_services, ignore_services, allow_network)
-        if virtual_time is not None:
-            raise TypeError(
-                "virtual_time has been removed: the clocks of a program always follow the "
-                "server's; use delays(0) for a smaller search, or set ROWLOCK_SUPERVISOR=off "
-                "for real clocks"
-            )
         return self._add_process(program, name, keys)
 
     def server(
@@ -265,14 +257,6 @@ class Explorer:
         """Limits the length of a pause of a process. The default is one hour."""
         self._bounds["max_delay"] = f"{round(seconds * 1000)}ms"
         return self
-
-    def clock(self, count: int) -> Explorer:
-        """Removed. Raises `TypeError`."""
-        raise TypeError("clock() has been removed: leases expire by default; see delays()")
-
-    def sleeps(self, count: int) -> Explorer:
-        """Removed. Raises `TypeError`."""
-        raise TypeError("sleeps() has been removed: delays() bounds how often a process is slow")
 
     def isolation(self, level: str) -> Explorer:
         """Sets the default isolation level, such as ``"repeatable read"``."""

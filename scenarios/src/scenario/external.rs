@@ -111,12 +111,6 @@ pub(super) fn external(table: &mut Table<'_>, reader: &mut Reader) -> Option<Ext
             reader.problem(table.key_span(key), format!("`{key}` requires a `command`"));
         }
     }
-    if table.has("virtual_time") {
-        let message = "`virtual_time` has been removed, because the clocks of a program always \
-                       follow the server's; for a smaller search, set `bounds = { delays = 0 }`";
-        reader.problem(table.key_span("virtual_time"), message);
-        table.ignore(&["virtual_time"]);
-    }
     let supervision = Supervision {
         allow_network: table.boolean(reader, "allow_network").unwrap_or(false),
     };

@@ -3,17 +3,14 @@
 use super::reader::nearest;
 
 /// The former name of each renamed key, and its current one.
-const RENAMED: [(&str, &str); 3] = [
-    ("always", "never"),
-    ("contention", "allow_no_contention"),
-    ("losses", "drops"),
-];
+const RENAMED: [(&str, &str); 2] = [("always", "never"), ("contention", "allow_no_contention")];
 
 /// The words that other tools and the command line use, each with the key that is meant.
-const SYNONYMS: [(&str, &str); 12] = [
+const SYNONYMS: [(&str, &str); 13] = [
     ("assert", "never"),
     ("instances", "count"),
     ("invariant", "never"),
+    ("losses", "drops"),
     ("migrations", "setup_file"),
     ("on", "databases"),
     ("program", "command"),

@@ -367,7 +367,7 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, bool, Vec<Text
     let fields = [
         ("crashes", &mut bounds.crashes),
         ("kills", &mut bounds.kills),
-        (table.spelling("drops"), &mut bounds.drops),
+        ("drops", &mut bounds.drops),
         ("clock", &mut bounds.clock),
         ("cancels", &mut bounds.cancels),
         ("rounds", &mut bounds.rounds),

@@ -418,8 +418,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
         let field = match cursor.plain() {
             "crashes" => &mut bounds.crashes,
             "kills" => &mut bounds.kills,
-            // `losses` is the former name.
-            "drops" | "losses" => &mut bounds.drops,
+            "drops" => &mut bounds.drops,
             "clock" => &mut bounds.clock,
             "cancels" => &mut bounds.cancels,
             "rounds" => &mut bounds.rounds,
