@@ -2,6 +2,7 @@
 //! and interprets them.
 
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use clap::ValueEnum;
 use rowlock_pipeline::report::policy::FailOn;
@@ -85,6 +86,56 @@ pub(crate) enum TryFixes {
     Never,
 }
 
+/// The value of `--seed`: one seed, or a range of consecutive seeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(crate) struct Seeds {
+    /// The only seed, or the first of the range.
+    pub(crate) first: u64,
+    /// The number of seeds in the range, or `None` if the value is a single number.
+    pub(crate) count: Option<u16>,
+}
+
+impl FromStr for Seeds {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Seeds, String> {
+        let invalid = || "expected a number or an ascending range, such as 7 or 1-6".to_owned();
+        let number = |text: &str| text.parse::<u64>().map_err(|_| invalid());
+        let Some((first, last)) = text.split_once('-') else {
+            let first = number(text)?;
+            return Ok(Seeds { first, count: None });
+        };
+        let first = number(first)?;
+        let further = number(last)?.checked_sub(first).ok_or_else(invalid)?;
+        match u16::try_from(further.saturating_add(1)) {
+            Ok(count) => Ok(Seeds {
+                first,
+                count: Some(count),
+            }),
+            Err(_) => Err(format!("a range can have at most {} seeds", u16::MAX)),
+        }
+    }
+}
+
+impl TryFrom<String> for Seeds {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Seeds, String> {
+        text.parse()
+    }
+}
+
+// A shard file has the value as the user writes it, because `rowlock merge` quotes it in an error.
+impl From<Seeds> for String {
+    fn from(Seeds { first, count }: Seeds) -> String {
+        match count {
+            Some(count) => format!("{first}-{}", first + u64::from(count - 1)),
+            None => first.to_string(),
+        }
+    }
+}
+
 // The shards of a check must agree in the serialized fields. Skip those that no search depends on.
 /// The options of `check` and `run`.
 #[derive(Debug, clap::Args, serde::Serialize, serde::Deserialize)]
@@ -140,23 +191,22 @@ pub(crate) struct CheckOptions {
         help_heading = "Search"
     )]
     pub(crate) reduce: String,
-    /// Seed for all random decisions [default: 1]
+    /// Seed for all random decisions. A range, such as 1-6, repeats a random search or the check of
+    /// a program with each of its seeds [default: 1]
     #[arg(
         long,
-        value_name = "N",
+        value_name = "N[-M]",
         env = "ROWLOCK_SEED",
         help_heading = "Random search"
     )]
-    pub(crate) seed: Option<u64>,
-    /// For workers that never exit, run only this series of 20 episodes, to repeat a finding
+    pub(crate) seed: Option<Seeds>,
+    /// For workers that never exit, run only the Nth series of 20 episodes. The report of a
+    /// violation names its series, so that you can repeat it quickly
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
-    pub(crate) series: Option<u32>,
+    pub(crate) only_series: Option<u32>,
     /// Run N random schedules instead of an exhaustive search
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
-    /// Repeat a random search, or the check of a program, with N consecutive seeds, starting at --seed
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
-    pub(crate) seeds: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
         long,
@@ -340,5 +390,29 @@ impl From<SandboxOption> for rowlock_pipeline::live::Sandbox {
 impl std::fmt::Debug for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_is_a_number_or_an_inclusive_range() {
+        let parse = |text: &str| text.parse().map(|seeds: Seeds| (seeds.first, seeds.count));
+        assert_eq!(parse("7"), Ok((7, None)));
+        assert_eq!(parse("7-7"), Ok((7, Some(1))));
+        assert_eq!(parse("1-65535"), Ok((1, Some(65535))));
+        for invalid in [
+            "",
+            "-1",
+            "1-",
+            "6-1",
+            "1-2-3",
+            "0-65535",
+            "0-18446744073709551615",
+        ] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
     }
 }

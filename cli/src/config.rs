@@ -101,16 +101,18 @@ impl Check {
         };
         let limits = parse_limits(&args.limits)?;
         let programs = parse_program_limits(&args.limits)?;
+        let given_seed = args.seed.map(|seeds| seeds.first);
+        let seed = given_seed.unwrap_or(DEFAULT_SEED);
         let explore = ExploreOptions {
             limits,
             programs,
-            program_seed: args.seed.unwrap_or(DEFAULT_SEED),
-            live_seed: args.seed,
-            series: args.series,
+            program_seed: seed,
+            live_seed: given_seed,
+            series: args.only_series,
             allow_programs,
             debugging: rowlock_pipeline::run::Debugging::from_environment(),
             reductions: parse_reductions(&args.reduce)?,
-            search: parse_search(&args)?,
+            search: parse_search(&args, seed)?,
             granularity: args.granularity,
             threads: match args.threads {
                 Some(count) => Threads::new(count.into()),
@@ -132,7 +134,7 @@ impl Check {
             real_server: args.real_server.into(),
             fixes: args.fixes.into(),
             sandbox: args.sandbox.into(),
-            seeds: args.seeds,
+            seeds: args.seed.and_then(|seeds| seeds.count),
             // Each case may use the whole memory limit.
             jobs: args
                 .jobs
@@ -150,7 +152,7 @@ impl Check {
         };
         Ok(Check {
             options,
-            seed: args.seed.unwrap_or(DEFAULT_SEED),
+            seed,
             draw: args.draw,
             report: args.report,
             baseline,
@@ -183,11 +185,11 @@ impl From<args::TryFixes> for rowlock_pipeline::run::TryFixes {
     }
 }
 
-fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
+fn parse_search(args: &args::CheckOptions, seed: u64) -> Result<SearchMode, Failure> {
     let strategy = parse_strategy(&args.strategy)?;
     Ok(match args.random {
         Some(executions) => SearchMode::Random(Random {
-            seed: args.seed.unwrap_or(DEFAULT_SEED),
+            seed,
             executions,
             strategy,
             coverage: !args.no_coverage,

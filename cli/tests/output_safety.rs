@@ -384,7 +384,7 @@ fn a_file_runs_programs_only_with_the_flag() {
                 &[("ROWLOCK_UNCONFINED", "1")],
             )
         };
-        for options in ["", " --confirm", " --on postgres", " --seeds 2 --jobs 2"] {
+        for options in ["", " --confirm", " --on postgres", " --seed 1-2 --jobs 2"] {
             let (code, _, all) = check(options);
             assert_eq!(code, 2, "{all}");
             for expected in ["in/a.toml:3:", "--allow-programs", program] {

@@ -96,7 +96,7 @@ fn parallel_seeds_match_individual_runs() {
     fs::write(&scenario, SCENARIO).expect("written");
     let common = ["check", scenario.to_str().expect("text"), "--random", "20"];
     let cases = |more: &[&str]| cases(&[&common, more].concat());
-    let together = cases(&["--seed", "5", "--seeds", "3", "--jobs", "2"]);
+    let together = cases(&["--seed", "5-7", "--jobs", "2"]);
     assert_eq!(together.len(), 3);
     for (case, seed) in together.iter().zip(5..) {
         let mut alone = cases(&["--seed", &format!("{seed}")]).remove(0);

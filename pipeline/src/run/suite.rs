@@ -208,7 +208,7 @@ fn select_cases<'a>(scenario: &'a Scenario, config: &CheckOptions) -> Vec<Select
         .collect()
 }
 
-/// Duplicates each explorable case once per seed, if `--seeds` is given.
+/// Duplicates each explorable case once per seed, if `--seed` is a range.
 fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &CheckOptions) -> Vec<SelectedCase<'a>> {
     let Some(seeds) = config.seeds else {
         return cases;
@@ -238,7 +238,7 @@ pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Re
         "--random does not apply to external programs; use --episodes to run them under a random \
          scheduler"
     } else if config.seeds.is_some() && config.random().is_none() && cases().any(has_no_seed) {
-        "--seeds requires --random or external programs"
+        "a range in --seed would repeat the same exhaustive search; add --random N, or give one seed"
     } else {
         return Ok(());
     };

@@ -166,6 +166,7 @@ fn difference(header: &Header, expected: &Header) -> Option<String> {
         };
         let [own, other] = [own, other].map(|identity| match identity.options.get(name) {
             None | Some(Value::Null) => "unset".to_owned(),
+            Some(Value::String(text)) => text.clone(),
             Some(value) => value.to_string(),
         });
         return Some(format!("{dashes}{name} is {own}, not {other}"));
