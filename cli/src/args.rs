@@ -187,7 +187,6 @@ pub(crate) struct CheckOptions {
         long,
         value_name = "LIST",
         default_value = "all",
-        env = "ROWLOCK_REDUCE",
         help_heading = "Search"
     )]
     pub(crate) reduce: String,
@@ -306,7 +305,7 @@ pub(crate) struct Limits {
     #[serde(flatten)]
     pub(crate) resources: Resources,
     /// Maximum number of events on one path
-    #[arg(long, value_name = "N", env = "ROWLOCK_MAX_DEPTH")]
+    #[arg(long, value_name = "N")]
     pub(crate) max_depth: Option<u32>,
     /// Maximum time that one run of a program may sleep or hang
     #[arg(long, value_name = "DURATION", default_value = "10s")]
@@ -356,14 +355,6 @@ pub(crate) struct Target {
         hide_env_values = true
     )]
     pub(crate) on: String,
-    /// Existing server to use for `--on postgres` instead of starting a temporary one
-    #[arg(
-        long,
-        value_name = "URL",
-        env = "ROWLOCK_POSTGRES_URL",
-        hide_env_values = true
-    )]
-    pub(crate) postgres_url: Option<String>,
     #[command(flatten)]
     pub(crate) sandbox: SandboxOption,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::input::CaseFilter;
-use rowlock_pipeline::live::{Target as LiveTarget, parse_target, resolve_target};
+use rowlock_pipeline::live::{Target as LiveTarget, resolve_target};
 use rowlock_pipeline::replay::Target;
 use rowlock_pipeline::report::HtmlReport;
 use rowlock_pipeline::report::policy::{FailOn, Policy};
@@ -224,7 +224,7 @@ impl args::Target {
         if self.on.starts_with("sim:") && !self.on.contains('@') {
             return Ok(Target::Simulator(Some(parse_simulated(&self.on)?)));
         }
-        parse_target(&self.on, self.postgres_url.as_deref()).map(Target::Live)
+        resolve_target(&self.on).map(Target::Live)
     }
 }
 
@@ -468,14 +468,6 @@ mod tests {
             let args = args::Target {
                 sandbox: args::SandboxOption::default(),
                 on: on.to_owned(),
-                postgres_url: None,
-            };
-            let message = format!("{:?}", args.parse().unwrap_err());
-            assert!(!message.contains("s3cret"), "{message}");
-            let args = args::Target {
-                sandbox: args::SandboxOption::default(),
-                on: "postgres".to_owned(),
-                postgres_url: Some(on.to_owned()),
             };
             let message = format!("{:?}", args.parse().unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");

@@ -8,20 +8,12 @@ use rowlock_scenarios::harness::Harness;
 use crate::run::Failure;
 
 /// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. The name `postgres`
-/// stands for `postgres_url`, if there is one.
+/// stands for the URL in the environment variable `ROWLOCK_POSTGRES_URL`, if that is set.
 ///
 /// # Errors
 /// Fails if the name or the URL is invalid. The message never includes a URL.
-pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<Target, Failure> {
-    confirm::parse_target(name, postgres_url).map_err(Failure::Usage)
-}
-
-/// Like [`parse_target`], with the URL in the environment variable `ROWLOCK_POSTGRES_URL`.
-///
-/// # Errors
-/// Fails as [`parse_target`] does.
 pub fn resolve_target(name: &str) -> Result<Target, Failure> {
-    parse_target(name, confirm::postgres_url().as_deref())
+    confirm::parse_target(name, confirm::postgres_url().as_deref()).map_err(Failure::Usage)
 }
 
 /// Starts or connects to a server, and returns its name and version, such as `PostgreSQL 18.1`.
@@ -31,4 +23,23 @@ pub fn resolve_target(name: &str) -> Result<Target, Failure> {
 pub fn server_version(target: &Target) -> Result<String, Failure> {
     let version = LiveHarness::open(target).and_then(|mut harness| harness.version());
     version.map_err(|error| Failure::Environment(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_an_invalid_postgres_url_variable_omits_its_password() {
+        for url in [
+            "oracle://me:s3cret@db/x",
+            "mysql://me:s3cret@:x",
+            "mysql:9s3cret@db/x",
+            "me:s3cret@db/x",
+            "postgres://me:s3cret@:x",
+        ] {
+            let message = confirm::parse_target("postgres", Some(url)).unwrap_err();
+            assert!(!message.contains("s3cret"), "{message}");
+        }
+    }
 }

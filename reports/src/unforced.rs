@@ -59,7 +59,7 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
             "the schedule's statements ran freely, and their results were compared"
         }
     };
-    let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "round"));
+    let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "run"));
     let result = format!("{}: {result}", report.schedule);
     let remarks = format!("the order cannot be forced: {}\n{method}", report.reason);
     columns.line(status, &report.case, &result, &cost, options)

@@ -42,14 +42,10 @@ pub(crate) struct Args {
     /// Run only pinned schedules with this name (repeatable)
     #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pinned: Vec<String>,
-    /// Maximum number of tries per schedule when the server nondeterministically produces another
-    /// permitted outcome
-    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_TRIES")]
+    /// Maximum number of tries for each schedule. A replay needs several if the server may choose
+    /// another outcome, such as the victim of a deadlock, or if the order cannot be forced
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     tries: u32,
-    /// Maximum number of rounds to run the processes freely when the order of a schedule cannot be
-    /// forced
-    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_ROUNDS")]
-    rounds: u32,
     #[command(flatten)]
     report: args::Report,
     #[command(flatten, next_help_heading = "Limits per schedule on the simulator")]
@@ -72,8 +68,7 @@ impl Args {
             sandbox: self.target.sandbox.into(),
             filter,
             pinned: self.pinned.clone(),
-            tries: self.tries.max(1),
-            rounds: self.rounds,
+            tries: self.tries,
             limits: parse_resources(&self.resources)?,
             html: HtmlReport::new(self.report.html.clone()),
         })

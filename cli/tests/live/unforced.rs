@@ -85,7 +85,7 @@ fn late_waiter_is_not_a_disagreement() -> Result<(), Failed> {
             "replay" => out.clone(),
             _ => format!("{out}/1.schedule"),
         };
-        let options = ["--on", "mariadb", "--format", "json", "--rounds", "3"];
+        let options = ["--on", "mariadb", "--format", "json", "--tries", "3"];
         let output = rowlock(&[&[command, &path], &options[..]].concat());
         let text = String::from_utf8_lossy(&output.stdout);
         let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();

@@ -21,7 +21,7 @@ use super::selected::SelectedCase;
 use crate::database;
 use crate::schedule::schedule_file;
 
-/// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
+/// The maximum number of tries for a schedule, which is also the default of `rowlock replay --tries`.
 const MAX_TRIES: u32 = 200;
 
 /// What a real server has made of the statements of a counterexample.

@@ -211,7 +211,7 @@ impl HtmlReport {
         self.update(|draft| {
             let count = result.reproduction.reproduced;
             let rounds = result.reproduction.rounds;
-            let summary = format!("reproduced in {count} of {rounds} rounds");
+            let summary = format!("reproduced in {count} of {rounds} runs");
             let mut run = runs::simulate(item).map(|(run, _)| run).unwrap_or_default();
             run.real = Some(RealRun {
                 server: result.server.clone(),

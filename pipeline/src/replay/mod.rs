@@ -41,10 +41,9 @@ pub struct ReplayOptions {
     pub filter: CaseFilter,
     /// The names of the pinned schedules that run, or none for all.
     pub pinned: Vec<String>,
-    /// The maximum number of tries per schedule while the server produces other permitted outcomes.
+    /// The maximum number of tries for each schedule. A schedule is tried again if the server has
+    /// produced another permitted outcome, or if its order cannot be forced and the processes run freely.
     pub tries: u32,
-    /// The maximum number of free-running rounds for a schedule whose order cannot be forced.
-    pub rounds: u32,
     /// The limits for each schedule on the simulator.
     pub limits: Limits,
     /// The report that [`run`] adds its results to.

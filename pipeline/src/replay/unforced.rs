@@ -28,7 +28,7 @@ pub(super) fn handle(
         return report_replay_error(item, error, &config.html, on_event);
     };
     let case = original_case(item);
-    let result = reproduce(harness, item.script, case.as_ref(), config.rounds);
+    let result = reproduce(harness, item.script, case.as_ref(), config.tries);
     let result = result.and_then(|reproduction| Ok((reproduction, harness.version()?)));
     let (reproduction, server) = match result {
         Ok(result) => result,

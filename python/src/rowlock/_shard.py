@@ -15,14 +15,12 @@ from rowlock._result import RowlockError
 SEARCH_VARIABLES = (
     "ROWLOCK_MYSQL_VERSION",
     "ROWLOCK_MARIADB_VERSION",
-    "ROWLOCK_MAX_DEPTH",
     "ROWLOCK_MAX_MEMORY",
     "ROWLOCK_MAX_STATES",
     "ROWLOCK_MAX_TIME",
     "ROWLOCK_PLANS",
     "ROWLOCK_POSTGRES_VERSION",
     "ROWLOCK_REAL_SERVER",
-    "ROWLOCK_REDUCE",
     "ROWLOCK_SEED",
 )
 """The environment variables that affect a search. Their values come from the client."""
