@@ -157,7 +157,7 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
         "bench" => &[
             "--on",
             "sqlite",
-            "--rows",
+            "--queue-size",
             "1",
             "--workers",
             "1",
@@ -300,7 +300,7 @@ fn links_are_not_followed() {
     for (command, code) in [
         ("check in/race.toml --html r.html --write-schedules out", 1),
         (
-            "bench claims --on sqlite --rows 1 --workers 1 --batch 1 --svg plot.svg",
+            "bench claims --on sqlite --queue-size 1 --workers 1 --batch 1 --svg plot.svg",
             0,
         ),
         ("serve --socket . -- true", 4),

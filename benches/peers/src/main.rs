@@ -21,9 +21,9 @@ struct Args {
     /// Database to benchmark (repeatable)
     #[arg(long, value_name = "DATABASE", default_values = ["postgres", "mysql"])]
     on: Vec<Server>,
-    /// Number of rows to process in each run
+    /// Number of rows in the queue at the start of each run
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u32).range(2..))]
-    rows: u32,
+    queue_size: u32,
     /// Number of concurrent workers (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 4], value_parser = value_parser!(u32).range(1..))]
     workers: Vec<u32>,
@@ -77,7 +77,7 @@ async fn compare<DB: Database>(dialect: Dialect, args: &Args) -> Result<(), Stri
     println!(
         "{}, {} rows, median of {} runs, in rows per second\n",
         database.version(),
-        args.rows,
+        args.queue_size,
         args.repeat
     );
     println!(
@@ -88,7 +88,7 @@ async fn compare<DB: Database>(dialect: Dialect, args: &Args) -> Result<(), Stri
         for &workers in &args.workers {
             for &batch in &args.batch {
                 let load = Load {
-                    rows: args.rows,
+                    rows: args.queue_size,
                     workers,
                     batch,
                     handler: Duration::from_millis(args.handler_ms),

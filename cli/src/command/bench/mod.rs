@@ -7,11 +7,12 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
 use rowlock_pipeline::Dialect;
 use rowlock_pipeline::run::Failure;
 use rowlock_throughput::{BenchDatabase, Load, Measurement, Workload, median};
 
+use crate::args::Format;
 use crate::exit::Exit;
 use crate::output::Output;
 
@@ -31,9 +32,9 @@ pub(crate) struct BenchClaims {
     /// Database to benchmark: postgres, mysql, mariadb, sqlite or all
     #[arg(long, value_name = "DATABASE", default_value = "postgres")]
     on: String,
-    /// Number of rows to process in each configuration
+    /// Number of rows in the queue at the start of each run
     #[arg(long, value_name = "N", default_value_t = 2000)]
-    rows: u32,
+    queue_size: u32,
     /// Number of concurrent workers (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 4])]
     workers: Vec<u32>,
@@ -47,20 +48,11 @@ pub(crate) struct BenchClaims {
     #[arg(long, value_name = "N", default_value_t = 1)]
     repeat: u32,
     /// Output format
-    #[arg(long, value_name = "FORMAT", default_value = "table")]
-    format: BenchFormat,
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    format: Format,
     /// Also write a plot of the results to this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-}
-
-/// The values of `--format` for `bench`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum BenchFormat {
-    /// Human-readable table
-    Table,
-    /// One JSON object per line
-    Json,
 }
 
 /// The measurements of one configuration on one server, for each strategy and baseline.
@@ -107,10 +99,10 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         handlers
             .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }
-    let counts = [args.rows, args.repeat];
+    let counts = [args.queue_size, args.repeat];
     if counts.contains(&0) || args.workers.contains(&0) || args.batch.contains(&0) {
         return Err(Failure::Usage(
-            "--rows, --repeat, --workers and --batch must be at least 1".to_owned(),
+            "--queue-size, --repeat, --workers and --batch must be at least 1".to_owned(),
         ));
     }
     let mut loads = Vec::new();
@@ -118,7 +110,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         for workers in &args.workers {
             for batch in &args.batch {
                 loads.push(Load {
-                    rows: args.rows,
+                    rows: args.queue_size,
                     workers: *workers,
                     batch: *batch,
                     handler: *handler,
@@ -134,8 +126,12 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         let server = runtime
             .block_on(BenchDatabase::open(dialect))
             .map_err(environment)?;
-        if args.format == BenchFormat::Table {
-            output.line(&format!("{}, {} rows each", server.version(), args.rows))?;
+        if args.format == Format::Human {
+            output.line(&format!(
+                "{}, {} rows each",
+                server.version(),
+                args.queue_size
+            ))?;
             output.line(TABLE_HEADER)?;
         }
         for load in &loads {
@@ -144,8 +140,8 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
                 .map_err(environment)?;
             for (strategy, runs) in &measured.strategies {
                 match args.format {
-                    BenchFormat::Table => output.line(&row(&measured, *strategy, runs))?,
-                    BenchFormat::Json => output.json(&json(&measured, *strategy, runs))?,
+                    Format::Human => output.line(&row(&measured, *strategy, runs))?,
+                    Format::Json => output.json(&json(&measured, *strategy, runs))?,
                 }
             }
             results.push(measured);
