@@ -13,17 +13,13 @@ use crate::{output, tips};
 
 /// The heading of each section and its commands. A command that is not named here is listed in the
 /// section that has no names, so that it cannot be missing from the help.
-const SECTIONS: [(&str, &[&str]); 4] = [
+const SECTIONS: [(&str, &[&str]); 3] = [
     (
         "Find race conditions",
         &["scan", "accept", "run", "check", "merge", "replay"],
     ),
-    ("Inspect", &["show", "list", "locks"]),
+    ("Inspect", &["show", "list", "locks", "spec"]),
     ("Other commands", &[]),
-    (
-        "Conformance tools, for testing the simulators",
-        &["spec", "mirror"],
-    ),
 ];
 
 const EXAMPLES: &str = "\

@@ -204,7 +204,7 @@ step = [{ sql = '''
 }
 
 #[test]
-fn help_lists_every_command_once_and_the_conformance_tools_last() {
+fn help_lists_every_command_once_except_the_hidden_one() {
     let help = rowlock(".", "--help").stdout;
     assert_fits(&help);
     let (_, sections) = help.split_once("Usage:").expect("a usage");
@@ -214,7 +214,8 @@ fn help_lists_every_command_once_and_the_conformance_tools_last() {
         .filter_map(|entry| entry.split(' ').next())
         .collect();
     listed.retain(|name| !name.is_empty());
-    assert!(listed.ends_with(&["spec", "mirror"]), "{help}");
+    // This one only tests the simulators, so the help must not list it.
+    listed.push("mirror");
 
     // The completion script is generated from the definitions, so it has every command.
     let script = rowlock(".", "completions bash").stdout;

@@ -36,7 +36,7 @@ fn the_short_help_is_one_screen_with_the_examples_first() {
 #[test]
 fn expert_options_and_tools_are_only_in_the_long_help() {
     for (command, common, expert) in [
-        (&[][..], "  replay ", "  mirror "),
+        (&[][..], "  replay ", "  merge "),
         (&["scan"], "--server <", "--shard <"),
         (&["run"], "--setup-command <", "--strategy <"),
         (&["check"], "--variant <", "--shard <"),

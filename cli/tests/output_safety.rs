@@ -173,7 +173,8 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
 fn no_command_repeats_a_password_from_an_argument_or_a_variable() {
     let workspace = Workspace::with_race("x");
     workspace.input("schema.sql", "CREATE TABLE t (n int)");
-    let commands = commands(&workspace, &[]);
+    // The help does not list `mirror`.
+    let commands = [commands(&workspace, &[]), commands(&workspace, &["mirror"])].concat();
     assert!(commands.len() >= 15, "{commands:?}");
     workspace.assert_silent(&[CONNECTIONS[0]], &[("CLICOLOR_FORCE", "1")]);
     for (names, help) in &commands {

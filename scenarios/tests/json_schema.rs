@@ -34,8 +34,8 @@ name = "overridden"
 step = [{ name = "s", sql = "SELECT 2" }]
 
 [[variant]]
-name = "forked"
-process = [{ name = "p", fork = { socket = "s", function = "f" }, request = [{ method = "GET", path = "/" }] }]
+name = "served"
+process = [{ name = "p", command = ["server"], request = [{ method = "GET", path = "/" }] }]
 never = []
 sometimes = []
 at_end = []

@@ -48,6 +48,8 @@ pub(crate) enum Command {
     Merge(merge::Args),
     Locks(locks::Args),
     Replay(replay::Args),
+    // This tests the simulators. CONTRIBUTING.md describes it.
+    #[command(hide = true)]
     Mirror(mirror::Args),
     Spec(spec::Args),
     Show(show::Args),

@@ -458,7 +458,7 @@ class Explorer:
         if self._bounds:
             keys["bounds"] = self._bounds
         if isinstance(self._setup_command, _child.Function):
-            keys["setup_command"] = {"socket": str(socket), "function": _SETUP_FUNCTION}
+            keys["setup_fork"] = {"socket": str(socket), "function": _SETUP_FUNCTION}
         elif self._setup_command is not None:
             keys["setup_command"] = _in_current_directory(self._setup_command)
         if self._setup:

@@ -1,4 +1,4 @@
-//! Parses the keys that name external programs: `command`, `fork` and `setup_command`.
+//! Parses the keys that name external programs: `command`, `fork`, `setup_command` and `setup_fork`.
 
 use std::fmt;
 use std::ops::Range;
@@ -123,16 +123,21 @@ pub(super) fn external(table: &mut Table<'_>, reader: &mut Reader) -> Option<Ext
     })
 }
 
-/// Parses the key `setup_command`, which has the form of either `command` or `fork`.
+/// Parses the key `setup_command`, or `setup_fork`, which the pytest fixture writes in its place.
 pub(super) fn setup_command(table: &mut Table<'_>, reader: &mut Reader) -> Option<Launch> {
-    if table.holds_table("setup_command") {
-        fork(table, "setup_command", reader)
-    } else {
-        command_line(table, "setup_command", reader).map(Launch::Command)
-    }
+    let command = command_line(table, "setup_command", reader);
+    command
+        .map(Launch::Command)
+        .or_else(|| fork(table, "setup_fork", reader))
 }
 
+/// Parses a key that names a Python function, which is to be called in a fork of the test's process.
 fn fork(table: &mut Table<'_>, key: &'static str, reader: &mut Reader) -> Option<Launch> {
+    // Only the pytest fixture writes such a key. Looking it up when it is absent would add it to the
+    // valid keys that the error for an unknown key lists.
+    if !table.has(key) {
+        return None;
+    }
     let span = table.key_span(key);
     let mut fork = table.table(reader, key, key)?;
     let socket = fork.required_text(reader, "socket");

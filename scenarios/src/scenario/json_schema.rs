@@ -4,6 +4,9 @@
 //! that an editor shows. The parser reads a file key by key instead, so that it can report every
 //! error with its position. `tests/json_schema.rs` fails if the two disagree about a key, its type
 //! or its range.
+//!
+//! The schema omits the keys `fork` and `setup_fork`. Only the pytest fixture writes them, to have a
+//! Python function called in a fork of the test's process.
 
 #![allow(dead_code, reason = "only the schemas of these types are used")]
 
@@ -88,7 +91,7 @@ struct CaseKeys {
     /// A script that creates the initial tables and rows.
     setup: Option<Sql>,
     /// A program, with its arguments, that runs once before `setup_file` and `setup`.
-    setup_command: Option<SetupCommand>,
+    setup_command: Option<Vec<String>>,
     /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
     setup_step: Option<Vec<SetupStep>>,
     /// For workers that never exit, a script that adds a job. `{n}` stands for its number.
@@ -205,8 +208,6 @@ struct Process {
     request: Option<Vec<HttpRequest>>,
     /// Whether one server gets all requests. By default, each goes to a replica of its own.
     single_server: Option<bool>,
-    /// Like `command`, for the fork server of the pytest fixture.
-    fork: Option<Fork>,
     /// The name of Rust code to run instead of steps, such as `"lease-worker"`.
     actor: Option<String>,
     /// The parameters of the actor.
@@ -224,15 +225,6 @@ struct HttpRequest {
     headers: Option<BTreeMap<String, String>>,
     /// The body.
     body: Option<String>,
-}
-
-#[derive(JsonSchema)]
-#[schemars(deny_unknown_fields)]
-struct Fork {
-    /// The Unix socket of the fork server.
-    socket: String,
-    /// The name under which the server knows the function.
-    function: String,
 }
 
 #[derive(JsonSchema)]
@@ -424,13 +416,6 @@ struct Final {
 enum Sql {
     Common(String),
     ByDatabase(BTreeMap<String, String>),
-}
-
-#[derive(JsonSchema)]
-#[schemars(untagged)]
-enum SetupCommand {
-    Command(Vec<String>),
-    Fork(Fork),
 }
 
 /// A step of the setup, which has exactly one key.
