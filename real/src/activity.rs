@@ -8,7 +8,8 @@ use rowlock_model::inconclusive::{RejectedStep, is_rejection};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_scenarios::scenario::{Process, Step};
 
-/// The class of each error that the server has sent to a process, by its code.
+/// The errors that the database server has sent to the processes. Maps each error code, such as a
+/// SQLSTATE, to its class.
 pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
 
 /// The work that the processes have done, in one run or in all runs of a search.
@@ -21,17 +22,25 @@ pub(crate) struct Activity {
     pub(crate) may_have_contention: bool,
     /// The processes that have sent a statement.
     pub(crate) active: BTreeSet<usize>,
-    /// The HTTP requests that have been accepted, by process and title.
+    /// The HTTP requests that the application has accepted, as opposed to answering with an error
+    /// status. Each entry is the index of the process and the title of the request, such as
+    /// `POST /orders`.
     pub(crate) accepted: BTreeSet<(usize, Arc<str>)>,
-    /// The names of the `sometimes` properties that have been satisfied.
+    /// The names of the `sometimes` properties that have been satisfied. Such a property is a
+    /// condition that must be true in at least one run.
     pub(crate) occurred: BTreeSet<String>,
-    /// The indexes of the properties whose events have occurred.
+    /// The indexes, among the properties of the case, of those that count an event which has
+    /// occurred at least once.
     pub(crate) exercised: BTreeSet<usize>,
-    /// Describes the first statement that could race with another process while it runs.
+    /// Describes the first statement that could race with another process in the middle of its
+    /// execution, such as an `INSERT ... SELECT` outside a transaction. A real server runs each
+    /// statement as a whole, so the search cannot explore such a race.
     pub(crate) inner_race: Option<String>,
-    /// The first reason why the search cannot cover every order, such as a timer that has fired.
+    /// The first reason why the search cannot cover every order, such as a timer that has fired. If
+    /// there is one, a search that finds no violation is `incomplete`.
     pub(crate) gap: Option<String>,
-    /// The last error of each process, apart from those that only follow from an earlier one.
+    /// The last database error of each process, by the index of the process. Errors that only
+    /// follow from an earlier one, such as "current transaction is aborted", do not count.
     pub(crate) last_errors: BTreeMap<usize, DbError>,
     pub(crate) errors: Errors,
     /// Describes the first invalid SQL that a program has sent.
@@ -70,7 +79,8 @@ pub(crate) struct StepResults(BTreeMap<(usize, Arc<str>), StepResult>);
 #[derive(Debug, Default)]
 struct StepResult {
     has_succeeded: bool,
-    /// The first error that [is a rejection](is_rejection).
+    /// The first error that the statement or its data has caused, such as a constraint violation,
+    /// as opposed to one that is due to timing or to an injected fault. See [`is_rejection`].
     rejection: Option<DbError>,
 }
 
@@ -91,7 +101,10 @@ impl StepResults {
         }
     }
 
-    /// Describes the first step that is a [dead end](RejectedStep::dead_end).
+    /// Describes the first step of a script that the server has rejected and that has succeeded in
+    /// no run, if that leaves a part of the script untested. For example, a misspelled column can
+    /// stop the script before its later steps. See [`RejectedStep::dead_end`] for the exact
+    /// conditions.
     pub(crate) fn dead_end(&self, processes: &[Process], dialect: Dialect) -> Option<String> {
         processes.iter().find_map(|process| {
             let results = |step: &Step| {

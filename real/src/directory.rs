@@ -23,8 +23,9 @@ pub fn private_directory(kind: &str) -> io::Result<TempDir> {
         .tempdir_in(&SWEEPER.parent)
 }
 
-/// Returns a pipe for a child process that uses a private directory. Leftover directories are not
-/// removed while it is open, because the child could create them again.
+/// Returns a copy of the pipe to the shell that removes leftover private directories, for a child
+/// process that uses such a directory. The shell waits until every copy is closed. Otherwise a
+/// child that outlives this process could create a directory again after its removal.
 pub(crate) fn delay_sweep() -> io::Result<Stdio> {
     match &SWEEPER.pipe {
         Some(pipe) => pipe.try_clone().map(Stdio::from),
@@ -37,7 +38,8 @@ struct Sweeper {
     parent: PathBuf,
     /// The part of a directory's name that identifies this process.
     token: String,
-    /// `None` if the shell could not be started. Sessions must work on a system without one.
+    /// The write end of the pipe to the shell, or `None` if the shell could not be started. That is
+    /// no error, because database sessions must also work on a system without a shell.
     pipe: Option<PipeWriter>,
 }
 

@@ -1,4 +1,4 @@
-//! The reasons for which a run stops before its end, and those for which runs are made again.
+//! The reasons for which a run stops before its end, and the reasons for which runs are repeated.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,7 +21,8 @@ pub enum ProxyError {
     /// The scenario needs a feature that only the simulator has.
     #[error("{0}")]
     Unsupported(String),
-    /// A request of a scan has behaved differently than in its test.
+    /// In a scan, a recorded request has behaved differently when it was sent again than it did in
+    /// its test. For example, it got another status.
     #[error("{0}")]
     Departed(String),
 }
@@ -38,7 +39,8 @@ pub(crate) enum Halt {
     Error(ProxyError),
     /// A limit was reached, or the caller asked to stop. Holds the reason.
     Limit(String),
-    /// The run has disproved an assumption, so it must be made again, possibly with earlier ones.
+    /// The run has shown that an assumption of the search was wrong. It must be repeated, and
+    /// possibly earlier runs too.
     Retry(Retry),
 }
 
@@ -51,7 +53,8 @@ impl Halt {
         Halt::Error(ProxyError::Departed(message))
     }
 
-    /// Converts the reason that a run has stopped. A limit counts as unsupported. Panics on a [`Retry`].
+    /// Converts this into the public error type. Reaching a limit becomes
+    /// [`ProxyError::Unsupported`]. Panics on a [`Retry`], which the caller must have handled.
     pub(crate) fn into_error(self) -> ProxyError {
         match self {
             Halt::Error(error) => error,
@@ -82,47 +85,66 @@ pub(crate) fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
     }
 }
 
-/// A reason to make runs again.
+/// A reason to discard some runs of a search and to repeat them, because an assumption has turned
+/// out to be wrong.
 ///
-/// Whichever function notices one returns it as a [`Halt`], and [`retry`](crate::search::run::retry) handles
-/// it. A new reason needs a variant here, an arm in [`discards`](Self::discards), and one in the
-/// [`remedy`](crate::search::run::Runner::remedy) of the runner. It must not be able to recur forever.
+/// The function that notices the problem returns it as a [`Halt`], and
+/// [`retry`](crate::search::run::retry) handles it. A new reason needs a variant here, an arm in
+/// [`discards`](Self::discards), and an arm in the [`remedy`](crate::search::run::Runner::remedy)
+/// method of the runner. Its cause must be removed before the next attempt, because nothing limits
+/// the number of retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// The recorded reactions of the program with this label do not suffice for an order, and the program
-    /// cannot take over in the middle of the run.
+    /// The run must be repeated with the program that has this label really running. To save time,
+    /// the proxy had replayed the program's behavior from earlier runs (its recorded *reactions*)
+    /// without starting it. The order then went beyond the recording. The real program cannot take
+    /// over at that point, because it does not repeat the recorded bytes exactly, for example
+    /// because it generates tokens.
     ExhaustedReactions(Arc<str>),
-    /// Warm servers have sent other statements than in an earlier run. They load some data, and open some
-    /// connections, only when a path first needs them.
+    /// Application servers that keep running between runs have sent other statements than in an
+    /// earlier run of the same order. That is normal at first, since they load some data and open
+    /// some connections only on first use. The concurrent runs start again now that the servers
+    /// have warmed up.
     WarmUp,
-    /// A program has reacted differently from a recorded reaction that earlier runs have reused.
+    /// A program has behaved differently from a recording of its behavior that earlier runs have
+    /// replayed instead of running the program. Those runs are therefore unreliable.
     VaryingReaction,
-    /// The processes set timeouts that the shortened `deadlock_timeout` of the runs may have overtaken.
+    /// The processes have set timeouts of their own, such as `lock_timeout`. The runs so far have
+    /// used another `deadlock_timeout` than the server's, which may have changed whether a wait
+    /// ends with a timeout or with a deadlock error. The next attempt leaves that setting alone.
     ReorderedDeadlines,
-    /// Further serial runs have changed how the judge decides, as by showing that a column is random.
+    /// Additional serial runs have changed how outcomes are compared, for example by showing that a
+    /// column has random values. The concurrent runs so far were judged by the old rules.
     ChangedOracle,
-    /// A SQLite connection has not waited for a lock, so the programs must stop at this level.
+    /// A SQLite connection has failed at once, instead of waiting, when a lock was not available. A
+    /// transaction then cannot be treated as one atomic step, so the programs must also be paused
+    /// inside transactions, at the places that this level includes.
     RefusedLock(StopLevel),
     /// The programs need their SQLite file at another path, or in WAL mode.
     ChangedFile,
-    /// A statement has locked a table or changed the schema, so it matters when the others are parsed.
+    /// A statement has locked a whole table or changed the schema. Until now, protocol messages
+    /// that only parse a statement were passed on at once. Parsing reads the schema and takes a
+    /// weak table lock, so the search must now vary the order of those messages too.
     LockedTable,
-    /// A statement can read a large table that was left empty.
+    /// A statement can read a large table whose rows were not loaded in order to save time. The
+    /// next attempt loads them.
     MissingTable,
-    /// Warm servers seem to remember something from one run to the next.
+    /// Application servers that keep running between runs seem to carry state, such as a cache,
+    /// from one run to the next.
     Memory(MemorySymptom),
 }
 
 /// The results that a [`Retry`] invalidates. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Discarded {
-    /// The current run. If the stage that has made it does not repeat it, the findings are discarded too.
+    /// The current run. If the code that started the run does not repeat it itself, the retry
+    /// reaches the outermost loop, which treats it like `Findings`.
     Run,
-    /// The concurrent runs, apart from the findings that they have led to.
+    /// All concurrent runs. The findings that they have produced are kept.
     ConcurrentRuns,
-    /// The findings.
+    /// All concurrent runs and the findings. The serial runs are kept.
     Findings,
-    /// The serial runs.
+    /// All results, including the serial runs.
     Everything,
 }
 
@@ -151,28 +173,36 @@ impl From<MemorySymptom> for Halt {
 /// A table and one of its columns.
 pub(crate) type Column = (Arc<str>, Arc<str>);
 
-/// A sign of state in the memory of a server.
+/// A sign that an application server which keeps running between runs carries state in its memory,
+/// such as a cache or a rate limiter, from one run to the next. The database is reset before each
+/// run, so without such state the same requests would behave the same way each time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MemorySymptom {
     /// A request has not behaved as it did in its test.
     Departure {
         process: usize,
-        /// Whether it started from the same rows as there.
+        /// Whether the request started from the same database rows as in its test. If not, the
+        /// other rows may explain the difference.
         has_own_rows: bool,
-        /// Whether its instance has had no occasion to remember anything.
+        /// Whether the server process has not yet handled any request that could have filled a
+        /// cache or used up a rate limit.
         is_instance_new: bool,
     },
-    /// A request no longer uses this table, although the database has told it nothing new.
+    /// A request no longer uses this table, although its statements up to that point have had the
+    /// same results as in an earlier run that did use it. The server has probably cached the data.
     Skipped(Arc<str>),
-    /// The first serial order now leaves other values in this column.
+    /// Repeating the first serial order has left other values in this column than its first run
+    /// did.
     Drift(Column),
-    /// It now leaves another number of rows in this table.
+    /// Repeating the first serial order has left a different number of rows in this table.
     RowCount(Arc<str>),
-    /// It has had each of these lists of answers.
+    /// Two runs of the first serial order have given different answers, such as HTTP statuses. The
+    /// set has the list of answers of each run.
     Answers(BTreeSet<Vec<Arc<str>>>),
-    /// It now has another number of effects outside the database.
+    /// Repeating the first serial order has caused a different number of effects outside the
+    /// database, such as calls to other services.
     Effects,
-    /// Other instances have not shown a finding again.
+    /// A finding has not occurred again when its order was repeated on other server processes.
     Unreproduced,
 }
 

@@ -45,7 +45,8 @@ pub(crate) trait DriverConnection: Send + 'static {
         )))
     }
 
-    /// Sends `sql` as a prepared statement that the server keeps, from now on.
+    /// From now on, executes `sql` through one prepared statement that stays on the server, instead
+    /// of preparing it each time. The default implementation does nothing.
     fn keep_prepared(&mut self, _sql: &str) {}
 
     /// See [`Session::close`].

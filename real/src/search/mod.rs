@@ -1,9 +1,11 @@
-//! Chooses the orders in which a [`Proxy`] releases requests, and checks the runs.
+//! Chooses the orders in which a [`Proxy`] passes the statements of concurrent processes on to the
+//! database, and checks the runs.
 //!
-//! [`Proxy::explore`] tries every order that matters, and [`Proxy::try_fix`] does so with a change.
-//! [`Proxy::confirm`] follows a counterexample of the simulator. `docs/how-to/real-server.md` describes them
-//! for users, and `ARCHITECTURE.md` describes the parts of this module. This file connects those, sets the
-//! policy of the runs, and rejects the cases that need the simulator.
+//! [`Proxy::explore`] tries every order that can affect the result, and [`Proxy::try_fix`] does the
+//! same with a candidate fix applied. [`Proxy::confirm`] repeats a counterexample of the simulator
+//! on a real server. `docs/how-to/real-server.md` describes them for users, and `ARCHITECTURE.md`
+//! describes the submodules. This file connects the submodules, configures the runs, and rejects
+//! the cases that need the simulator.
 
 mod confirm;
 mod memory;
@@ -48,22 +50,27 @@ use crate::proxy::execution::{Policy, Purpose, Startup};
 use crate::proxy::warm::WarmServers;
 use crate::proxy::{Errors, Proxy};
 
-/// The longest sleep of a step, which takes that long in every run.
+/// The longest sleep that a step of a script may have. A real server has no virtual clock, so every
+/// run of the search really waits that long.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// A change to the case of the last [search](Proxy::explore), which may be a fix.
+/// A candidate fix: a change to the case of the last [search](Proxy::explore), which
+/// [`Proxy::try_fix`] tests by searching again.
 #[derive(Clone, Debug)]
 pub struct Trial<'a> {
     /// Changes the statements of the processes.
     pub rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub setup: Option<&'a str>,
-    /// The result of that search.
+    /// The result of the search without the change.
     pub original: &'a SearchResult,
-    /// The finding of that search which the change is to remove, unless it is a stated property.
+    /// The finding of the original search that the change is meant to remove. It is `None` if the
+    /// violation is of a property that the user has stated, since that has no finding.
     pub finding: Option<Finding>,
-    /// The findings that may remain, with those that they cover. Any other ends the search, even if it is
-    /// for review, and is not explained.
+    /// The findings that may remain after the change. A finding is also tolerated if one of these
+    /// [covers](Finding::covers) it, that is, has the same kind and includes all its tables and
+    /// columns. Any other finding ends the search at once, even one that is only for review, and
+    /// its cause is not derived.
     pub tolerated: &'a [Finding],
 }
 
@@ -74,10 +81,12 @@ pub struct SearchResult {
     pub exploration: Exploration,
     /// The errors in the concurrent runs.
     pub errors: Errors,
-    /// Describes a statement whose result may depend on the concurrent steps of another process.
+    /// Describes a statement that could race with another process in the middle of its execution. A
+    /// real server runs each statement as a whole, so the search has not explored that race.
     pub inner_race: Option<String>,
-    /// Why every run has had new processes, if they are those of a [command](RecordedTest::command). It
-    /// completes a sentence that begins with "the server".
+    /// The reason why the application's server, which a [command](RecordedTest::command) starts,
+    /// had to be started again for every run instead of being kept running. It is `None` if that
+    /// was not necessary. The text completes a sentence that begins with "the server".
     pub cold_reason: Option<String>,
     serial: SerialRuns,
     findings: Findings,
@@ -124,13 +133,16 @@ impl Proxy {
         check_supported(case)
     }
 
-    /// Runs the processes of a case in the orders of their statements, and explains the violations.
-    /// If a limit stops the search after it has covered a number of preemptions, the outermost stage of
-    /// the reason is [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
+    /// Runs the processes of a case repeatedly, in different orders of their statements, and
+    /// explains the violations. A limit may stop the search after it has covered all orders with up
+    /// to some number of preemptions (switches between processes). The reason of the verdict
+    /// `incomplete` then gives that number in its outermost stage,
+    /// [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
     ///
     /// # Errors
-    /// See [`ProxyError`]. It also fails if a request departs from its [test](RecordedTest::known_turns).
-    /// Once there is a finding, the loss of the server only makes the rest of the search incomplete.
+    /// See [`ProxyError`]. It also fails if a recorded request behaves differently than in its
+    /// [test](RecordedTest::known_turns). If the database server is lost after something has been
+    /// found, that is no error: the finding is reported, and the rest of the search is incomplete.
     pub fn explore(&mut self, options: &SearchOptions<'_>) -> Result<SearchResult, ProxyError> {
         self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {
@@ -173,15 +185,17 @@ impl Proxy {
     /// Searches a case with a change, starting from the setup of the last search.
     ///
     /// # Errors
-    /// As for [`explore`](Self::explore). It also fails if a statement fails that the trial has added.
+    /// As for [`explore`](Self::explore). It also fails if a statement fails that the trial has
+    /// added.
     pub fn try_fix(
         &mut self,
         options: &SearchOptions<'_>,
         trial: &Trial<'_>,
     ) -> Result<SearchResult, ProxyError> {
         let original = trial.original;
-        // The original serial runs apply only to the same initial rows. Those of a test are constant, whereas
-        // a setup may run again and generate other values.
+        // The serial runs of the original search can be reused only if the initial rows are the
+        // same. That is certain for the recorded rows of a test, whereas a setup may run again and
+        // generate other values.
         let finding = options.test.and(trial.finding.as_ref());
         let order = finding.and_then(|finding| original.findings.order_of(finding));
         let original = order.map(|order| (&original.serial, order));
@@ -192,8 +206,9 @@ impl Proxy {
         })
     }
 
-    /// Returns the outcomes of the processes of a trial when they run one after another, and their errors.
-    /// Returns `None` if an error or a limit stops them.
+    /// Applies the candidate fix `trial`, runs the processes one after another, and returns the
+    /// outcomes and the database errors of those runs. Returns `None` if an error or a limit stops
+    /// them.
     pub fn serial_outcomes(
         &mut self,
         options: &SearchOptions<'_>,
@@ -209,12 +224,12 @@ impl Proxy {
         outcomes.ok()?
     }
 
-    /// Sends the requests of a [test](SearchOptions::test) one after another. `order` has the indexes
-    /// of their processes, each at most once. If it is empty, this only loads the rows.
+    /// Sends the requests of a [test](SearchOptions::test) one after another. `order` has the
+    /// indexes of their processes, each at most once. If it is empty, this only loads the rows.
     ///
     /// # Errors
-    /// [`ProxyError::Invalid`] includes rows that cannot be loaded. A limit, an interrupt or a request that
-    /// does not end is reported as unsupported.
+    /// [`ProxyError::Invalid`] includes rows that cannot be loaded. A limit, an interrupt or a
+    /// request that does not end is reported as unsupported.
     pub fn probe(
         &mut self,
         options: &SearchOptions<'_>,
@@ -241,8 +256,9 @@ impl Proxy {
         Ok(probe::layouts(&columns))
     }
 
-    /// Runs the processes of `case` one after another, in up to six orders or else with each of them
-    /// first, and records their requests.
+    /// Runs the processes of `case` one after another, and records their requests. If they have at
+    /// most six distinct orders, all are run. Otherwise there is one order for each distinct
+    /// process or request, in which it comes first.
     ///
     /// # Errors
     /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
@@ -257,9 +273,10 @@ impl Proxy {
         runs.map_err(Halt::into_error)
     }
 
-    /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results
-    /// of each session and the final rows. Without `reduces`, no two steps count as independent,
-    /// which is the reference for the tests of the reduction.
+    /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the
+    /// results of each session and the final rows. If `reduces` is false, all steps are treated as
+    /// conflicting, so no order is skipped for being equivalent to another. Tests compare the two
+    /// modes, to check that skipping orders loses no outcome.
     ///
     /// # Errors
     /// See [`ProxyError`]. It also fails if the verdict is `violated` or `incomplete`.
@@ -274,12 +291,14 @@ impl Proxy {
         })
     }
 
-    /// Discards the setup of the last search, unless the rows of a test are to be loaded into the same tables.
+    /// Discards the database that the last search has set up, and stops the application servers
+    /// that were kept running. Both are kept if this search is part of a scan and has the same
+    /// schema, since only the rows of its test must then be loaded.
     fn forget_other_setup(&mut self, options: &SearchOptions<'_>) -> Result<(), ProxyError> {
         let schema = options.test.and(options.case.setup.as_ref());
         if schema.is_none_or(|schema| self.database.setup.as_ref() != Some(&schema.text)) {
             self.database.forget_setup()?;
-            // They may have read the old schema.
+            // The application servers that were kept running may have cached the old schema.
             *self.database.servers.get_mut() = WarmServers::default();
         }
         Ok(())
@@ -321,7 +340,9 @@ fn with_runner<T>(
         },
         patience: options.limits.program_timeout,
         idle_timeout: Some(options.limits.program_timeout),
-        // Every waiter checks at once, so the victim is the statement that closes the cycle.
+        // Every blocked statement checks for a deadlock almost at once. The server therefore aborts
+        // the statement that completes the cycle of waits, which makes the choice of the victim
+        // repeatable.
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
         ..Policy::default()
     };
@@ -407,7 +428,8 @@ fn check_supported(case: &Case) -> Result<(), String> {
     }
 }
 
-/// Returns the scope of a search that has ended.
+/// Returns the scope of a search that has ended: the processes, bounds and server to which its
+/// verdict applies.
 fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
     let case = runner.case;
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
@@ -443,7 +465,9 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
     }
 }
 
-/// Returns the note of a search that passes although the processes were exempt from some policies.
+/// Returns a note for a passing search if the row-level security policies of some tables did not
+/// apply to the processes, because their role is the owner or a superuser. Returns `None` if there
+/// is no such table.
 fn skipped_policies_note(database: &Database) -> Option<Note> {
     let tables = database.dbms.tables_with_skipped_policies();
     let text = format!(

@@ -1,4 +1,5 @@
-//! The input of a search: its case, its limits, and the recording of a test if it is part of a scan.
+//! The input of a search: its case, its limits, and the recording of a test if it is part of a
+//! scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,23 +30,29 @@ pub struct SearchOptions<'a> {
     pub limits: SearchLimits,
     /// The orders to cover.
     pub orders: Orders,
-    /// Whether to continue after a violation that has a finding, as every search does after a run that is
-    /// for review. Such a violation is reported only if it can be reproduced.
+    /// Whether to continue after a violation of a built-in check, in order to find further races.
+    /// Such a violation is then reported only if a second run reproduces it. Regardless of this
+    /// flag, a search continues after a result that is only for review, and stops at the violation
+    /// of a property that the user has stated.
     pub keeps_going: bool,
-    /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
+    /// The recorded rows and results of a test, if the search is part of a scan. The setup of the
+    /// case then runs only if it differs from that of the previous search.
     pub test: Option<&'a RecordedTest>,
-    /// Determines the random numbers of programs on SQLite. On a server, they draw real ones.
+    /// The seed for the random numbers of programs that use a SQLite file. Programs that use a
+    /// database server get real random numbers.
     pub seed: u64,
     /// Stops the search.
     pub interrupt: Interrupt<'a>,
     /// Is called after each concurrent order.
     pub on_run: &'a dyn Fn(&Counts),
-    /// Derives the cause of a violation from the reads and writes of the run that has reproduced it.
+    /// Derives the cause of a violation from the reads and writes of the run that has reproduced
+    /// it.
     pub explain: fn(&mut Violation, &Observed),
 }
 
 impl<'a> SearchOptions<'a> {
-    /// Returns the options of a search of all orders that stops at a violation and does not explain it.
+    /// Returns the options of a search of all orders that stops at a violation and does not explain
+    /// it.
     pub fn new(case: &'a Case, limits: SearchLimits, interrupt: Interrupt<'a>) -> Self {
         SearchOptions {
             case,
@@ -60,7 +67,9 @@ impl<'a> SearchOptions<'a> {
         }
     }
 
-    /// Returns whether the search ends at a violation with this finding. A stated property has none.
+    /// Returns whether the search ends at a violation that has this finding. `None` means a
+    /// violation without a finding, such as that of a property that the user has stated, which
+    /// always ends the search. A finding that is only for review never does.
     pub(super) fn stops_at(&self, finding: Option<&Finding>) -> bool {
         finding.is_none_or(|finding| finding.kind.is_violation() && !self.keeps_going)
     }
@@ -75,28 +84,35 @@ impl fmt::Debug for SearchOptions<'_> {
 /// The limits of a search. Reaching one makes the verdict `incomplete`.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimits {
-    /// The maximum number of states in the model of the runs.
+    /// The maximum number of states in the model that the search builds from its runs, in order to
+    /// predict which orders it need not run.
     pub states: u64,
-    /// The maximum number of choices in one run. More than 1,000 are never made.
+    /// The maximum number of scheduling decisions in one run, such as which statement to send next.
+    /// A value above 1,000 has the same effect as 1,000.
     pub depth: u32,
-    /// How long a program may sleep. A run may outlast the earlier ones by three times as much.
+    /// How long a program may sleep or hang. Once a run has more steps than any earlier run, it may
+    /// continue for three times this duration before it counts as endless.
     pub program_timeout: Duration,
-    /// Returns whether the user has asked to stop. Only that ends the run that explains the last violation.
+    /// Returns whether the user has asked to stop, as with Ctrl-C. The extra run that finds the
+    /// cause of the violation at which a search stops checks this instead of
+    /// [`SearchOptions::interrupt`], so that a time limit cannot leave the violation unexplained.
     pub is_interrupted: fn() -> bool,
 }
 
-/// The orders of statements that a search covers. A *preemption* is a switch away from a connection that
-/// could have continued.
+/// The orders of statements that a search covers. A *preemption* is a switch away from a connection
+/// that could have continued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Orders {
-    /// All of them.
+    /// All orders, with any number of preemptions.
     #[default]
     All,
-    /// Those with at most this many preemptions. If a process checks and acts twice in a row, the lockstep is
-    /// added, in which the processes take turns after every statement.
+    /// The orders with at most this many preemptions. If a process has two check-then-act sequences
+    /// in a row, one preemption may not expose its race. The search then adds the *lockstep* order,
+    /// in which the processes alternate after every statement.
     Preemptions(u32),
-    /// The few that expose most races: the lockstep, and those that interrupt a process just before its
-    /// first or its last write. The verdict is never `holds`.
+    /// Only the few orders that expose most races: the one in which the processes alternate after
+    /// every statement, and those that pause a process just before its first or its last write.
+    /// Other orders are skipped, so the verdict is never `holds`.
     Promising,
 }
 
@@ -104,32 +120,43 @@ pub enum Orders {
 /// tables, and the processes are HTTP servers with one request each.
 #[derive(Clone, Debug, Default)]
 pub struct RecordedTest {
-    /// A script that inserts the initial rows. Foreign keys are not checked.
+    /// A SQL script that inserts the initial rows. Foreign keys are not checked while it runs.
     pub rows: Arc<str>,
-    /// The tables whose rows are not in that script.
+    /// The tables whose rows are not in `rows`, and are loaded only if a statement can read them.
     pub lazy_tables: Vec<Arc<LazyTable>>,
-    /// The start of a serial order, as the test has run it.
+    /// The results that the requests had in the test, such as their statuses, in the order in which
+    /// the test sent them. A serial run that begins with the same requests must repeat these
+    /// results.
     pub known_turns: Vec<KnownTurn>,
-    /// Whether the test has used another database, which may accept SQL that this one does not. A run then
-    /// proves nothing if it has invalid SQL that the serial runs do not.
+    /// Whether the test ran on another kind of database, such as SQLite, which may accept SQL that
+    /// the server of the search does not. If the server rejects SQL as invalid in a concurrent run,
+    /// with an error that no serial run has had, that run is then inconclusive instead of a
+    /// violation.
     pub is_translated: bool,
-    /// The table that stands in for a cache. A write to it does not count when the search chooses a pause
-    /// before a process's writes.
+    /// The name of the table in which the scan stores the application's cache, so that the
+    /// processes share it. Writes to this table are ignored when the search chooses to pause a
+    /// process before its first or last write.
     pub cache: &'static str,
-    /// Set if the processes are two instances of one command, which then keep running after the search.
+    /// Set if the processes are two application servers that one command starts. They keep running
+    /// after the search, for use in later races.
     pub command: Option<ServerCommand>,
-    /// The values that the database sees in place of those of each process, as far as they have any.
+    /// For each process, by its index, the values that the proxy replaces between that process and
+    /// the database. For example, another email address makes a copy of a request act as a second
+    /// user. A process without an entry has no replacements.
     pub swaps: Vec<Swap>,
-    /// The differences that the judge is to accept.
+    /// The harmless differences between a concurrent run and the serial runs that must not be
+    /// reported.
     pub exemptions: &'static [Exemption<'static>],
 }
 
 type Script = Box<dyn FnOnce() -> Arc<str> + Send>;
 
-/// A table of a [`RecordedTest`] whose rows are loaded only if a statement can read them,
-/// also through a view, a routine, a trigger or a foreign key. Later searches then load them at once.
+/// A table of a [`RecordedTest`] that is left empty, to save time, until a statement can read it,
+/// either directly or through a view, a routine, a trigger or a foreign key. From then on its rows
+/// are loaded for every run, also in later searches that share this value.
 pub struct LazyTable {
-    /// Its folded name.
+    /// The name of the table, normalized by [`fold`] (in lowercase, and truncated as PostgreSQL
+    /// does).
     pub(super) name: String,
     script: LazyLock<Arc<str>, Script>,
     pub(super) is_needed: AtomicBool,
@@ -165,11 +192,13 @@ pub struct RecordedRequest {
     pub number: usize,
     /// Its method, path, headers and body.
     pub request: Request,
-    /// The rows before it, as in [`RecordedTest::rows`].
+    /// A SQL script that inserts the rows that the database had just before this request, as in
+    /// [`RecordedTest::rows`].
     pub rows: Arc<str>,
     /// The tables that `rows` leaves out.
     pub lazy_tables: Vec<Arc<LazyTable>>,
-    /// The credentials in its response.
+    /// The credentials that the response to this request has issued, such as a session cookie or a
+    /// token in its JSON body.
     pub issued: Vec<Credential>,
 }
 
@@ -181,7 +210,8 @@ impl RecordedRequest {
     }
 }
 
-/// The record that a test has made of the request of a process whose server is a command.
+/// One of the two requests of a race on servers that a [`ServerCommand`] starts, with what the
+/// request did in its test.
 #[derive(Clone, Debug)]
 pub struct RacedRequest {
     /// The request.
@@ -190,33 +220,41 @@ pub struct RacedRequest {
     pub status: u16,
     /// The text of its statements.
     pub statements: Vec<String>,
-    /// The sets of earlier requests that may give an instance the session that it needs, the smallest first.
+    /// Alternative sets of earlier requests of the test, such as a login, the smallest set first. A
+    /// newly started server may have to receive one of these sets before it accepts this request,
+    /// for example because it keeps its sessions in memory.
     pub logins: Vec<Vec<Arc<RecordedRequest>>>,
 }
 
 impl RacedRequest {
-    /// Returns the `depth`th set of [`logins`](Self::logins), counting from 1, or the last one.
+    /// Returns the earlier requests to send in order to log in: the set of [`logins`](Self::logins)
+    /// at position `depth`, counting from 1, or the last set if there are fewer. A `depth` of 0
+    /// means no login, and gives an empty slice.
     pub(super) fn login(&self, depth: usize) -> &[Arc<RecordedRequest>] {
         let set = self.logins.iter().take(depth).next_back();
         set.map_or(&[], Vec::as_slice)
     }
 }
 
-/// The command whose instances are the two processes of a race. All races of one
+/// The command that starts the application's server in a scan, with what a race needs to use it.
+/// Each of the two requests of the race goes to its own instance. All races of one
 /// [`Proxy`](crate::proxy::Proxy) must have the same command.
 #[derive(Clone, Debug)]
 pub struct ServerCommand {
     /// The request of each process.
     pub recordings: Vec<RacedRequest>,
-    /// Is shared by all its races, which add to it.
+    /// What has been learned about the application's server. All races of the command share this
+    /// value, and each adds to it.
     pub profile: Rc<RefCell<ServerProfile>>,
-    /// Present if other races are waiting for their first runs.
+    /// The time after which this race must stop in favor of other races. It is set only if other
+    /// requests of the scan are still waiting for their first race.
     pub time_slice: Option<Rc<TimeSlice>>,
 }
 
-/// The time that a race may take while others are waiting. Unlike an interrupt, its end takes effect only
-/// between two orders, which keeps the servers running. It also ends when the race turns out to need new
-/// processes for every run.
+/// The time that one race of a scan may take while other races are waiting. An interrupt can stop a
+/// run in the middle, but the end of a time slice takes effect only between two runs, so that the
+/// application servers can keep running. The slice also ends early if the race turns out to need
+/// newly started servers for every run, which is slow.
 #[derive(Debug)]
 pub struct TimeSlice {
     pub(super) end: Instant,
@@ -238,31 +276,41 @@ impl TimeSlice {
     }
 }
 
-/// The numbers of the two requests of a race.
+/// Identifies a race by the [numbers](RecordedRequest::number) of its two recorded requests.
 pub(super) type RaceKey = Vec<usize>;
 
 /// The behavior of a server that earlier races have revealed.
 #[derive(Clone, Debug, Default)]
 pub struct ServerProfile {
-    /// Which [set of requests](RacedRequest::login) an instance needs first.
+    /// Which [set of login requests](RacedRequest::login) a server process must receive before the
+    /// requests of a race, counting from 1. It is 0 if no login is needed.
     pub(super) login_depth: usize,
-    /// The numbers of the requests that depart from their tests on new processes too.
+    /// The numbers of the recorded requests that behave differently than in their tests even on a
+    /// newly started server, so that state in the server's memory is not the cause.
     pub(super) irreproducible: BTreeSet<usize>,
-    /// The differences between two runs of one serial order on new processes, for each race that has had those.
+    /// For each race, the differences between two runs of the same serial order on newly started
+    /// servers, such as a column with random values. State in memory cannot have caused them. A
+    /// race has an entry only once those two runs have been made.
     pub(super) noise: BTreeMap<RaceKey, Vec<MemorySymptom>>,
-    /// The races that need new processes for every run, each with the reason.
+    /// The races for which the servers must be started again for every run, each with the sign of
+    /// state in memory that has made this necessary.
     pub(super) cold: BTreeMap<RaceKey, MemorySymptom>,
 }
 
 impl ServerProfile {
-    /// Returns whether new processes have had a difference too, with only the requests of a race.
+    /// Returns whether `symptom` is known not to come from state in the server's memory, because
+    /// two runs on newly started servers have differed in the same way. Only the runs of races
+    /// whose requests all belong to `race` count.
     pub(super) fn explains(&self, symptom: &MemorySymptom, race: &RaceKey) -> bool {
         self.noise.iter().any(|(requests, differences)| {
             requests.iter().all(|number| race.contains(number)) && differences.contains(symptom)
         })
     }
 
-    /// Forgets that a request cannot be reproduced, unless the same race has shown it from `other` rows too.
+    /// Keeps a request marked as irreproducible only if `other` marks it too. A request is
+    /// irreproducible if it behaves differently than in its test even on a new server. `other` is
+    /// the profile from an attempt at the same race with other initial rows: if the request worked
+    /// there, the rows were the cause.
     pub fn retain_confirmed(&mut self, other: &ServerProfile) {
         self.irreproducible = &self.irreproducible & &other.irreproducible;
     }

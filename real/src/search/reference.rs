@@ -1,4 +1,5 @@
-//! Lists the outcomes that a search reaches, so that tests can compare it with one that reduces nothing.
+//! Lists the outcomes that a search reaches, so that tests can compare them with those of a search
+//! that skips no equivalent orders.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,7 +36,8 @@ pub(super) fn outcomes(
     }
 }
 
-/// Describes the results that each session has received, the output of each program, and the final rows.
+/// Describes the results that each session has received, the output of each program, and the final
+/// rows.
 fn describe(run: &mut Execution<'_>, events: &[Event]) -> Result<String, Halt> {
     let mut lines = Vec::new();
     for event in events {

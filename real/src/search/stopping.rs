@@ -1,5 +1,7 @@
-//! Runs a program that stops when it is idle once more, alone and without the signal. Its statements then
-//! show whether it has [stopped too early](SearchedStatements::judge).
+//! Checks that a worker which exits when Rowlock tells it that it is idle has not [stopped too
+//! early](SearchedStatements::judge). The worker runs once more, alone and without being told. If
+//! it then sends kinds of statements that it never sent during the search, the search has missed a
+//! part of its work.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +16,9 @@ use crate::halt::{Discarded, Halt};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::process::Phase;
 
-/// Finds out whether the programs have stopped too early in all runs of a search.
+/// Checks whether the workers that were told to exit when idle have exited too early, so that the
+/// search never saw a part of their work. One worker of each group runs again without being told,
+/// and its later statements are compared with those of the search.
 pub(super) fn examine_stops(runner: &mut ServerRunner<'_>) -> Result<Vec<StopFinding>, Halt> {
     let mut findings = Vec::new();
     let mut examined = BTreeSet::new();
@@ -46,7 +50,9 @@ pub(super) fn examine_stops(runner: &mut ServerRunner<'_>) -> Result<Vec<StopFin
     Ok(findings)
 }
 
-/// Returns the events of a process that runs alone, and their number before each of its wake-ups.
+/// Runs the process with the index `at` alone, without telling it that it is idle, and wakes it
+/// from up to `LATER_WAKEUPS` sleeps. Returns the events of the run, and for each wake-up the
+/// number of events that preceded it.
 fn run_without_signal(
     runner: &mut ServerRunner<'_>,
     at: usize,

@@ -1,7 +1,8 @@
 //! Collects the differences between a counterexample and the run of its programs on a real server.
 //!
-//! Statements and results are compared by [`Comparison`], as in a replay. This module supplies what
-//! the proxy cannot decode, and keeps account of the results that are left out.
+//! Statements and results are compared by [`Comparison`], as in a replay. This module fills in what
+//! the proxy cannot decode, such as the types of some values, and records which results could not
+//! be compared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +24,29 @@ fn counts_rows(verb: Verb) -> bool {
     verb.is_write() || verb == Verb::Call
 }
 
-/// The values that differ from the simulator's, each with a description. The key is the number of
-/// the event, whether the value is in its result, and the position of the value there.
+/// The values on the real server that differ from the simulator's, each with a description of the
+/// difference. The key is the index of the event, whether the value is in the result (true) or in
+/// the statement (false), and the position of the value there.
 pub(super) type OtherValues = BTreeMap<(usize, bool, usize), (Value, String)>;
 
-/// The differences of one run.
+/// The differences between a counterexample of the simulator and one run of it on a real server.
 pub(super) struct Differences<'a> {
     violation: &'a Violation,
     dialect: Dialect,
     comparison: Comparison,
     /// Describes the first difference.
     pub(super) first: Option<String>,
-    /// Describes the first difference that is not among `values`.
+    /// Describes the first difference that is more than a differing value, such as another
+    /// statement or another number of rows. Such differences are not listed in `values`.
     pub(super) first_in_form: Option<String>,
     pub(super) values: OtherValues,
-    /// Whether the run differs in more than values, so that the programs may have taken other paths.
+    /// Whether the run differs in more than values, so that the programs may have taken other
+    /// paths.
     pub(super) has_diverged: bool,
     /// Describes the first result that matters and could not be compared in full.
     pub(super) uncompared: Option<String>,
-    /// The statements that had other rows, but only describe the server.
+    /// The statements whose results differed from the simulator's or could not be compared, but are
+    /// ignored because they use no table, sequence or lock. An example is `SELECT version()`.
     pub(super) ignored: Vec<Arc<str>>,
     /// The outcome of each event that was compared.
     pub(super) outcomes: Vec<Option<ObservedOutcome>>,
@@ -121,8 +126,9 @@ impl<'a> Differences<'a> {
         self.first.get_or_insert(text);
     }
 
-    /// Describes the first difference that a generated value does not explain. A value is generated
-    /// if it was yet another one in an earlier run, whose values are `earlier`.
+    /// Describes the first difference from the simulator that is not just a generated value, such
+    /// as a timestamp. `earlier` has the differing values of a previous run on the server. A value
+    /// counts as generated if it also differs between that run and this one.
     pub(super) fn unexplained(&self, earlier: &OtherValues) -> Option<String> {
         let mut values = self.values.iter();
         let stable =
@@ -150,8 +156,9 @@ impl<'a> Differences<'a> {
         let wanted = values(expected);
         let sent = values(actual);
         let (wanted, sent) = self.with_common_types(&wanted, &sent);
-        // Only a result that was ignored can make the server the cause of other values. Otherwise
-        // they come from the program's clock or from its random numbers.
+        // Other values in a statement normally come from the program's clock or its random numbers,
+        // and are accepted. They count as a difference only after a result that was ignored,
+        // because the program may have derived them from that result.
         let has_same_values = self.comparison.rows_match(&wanted, &sent)
             || self.ignored.is_empty()
             || self.is_local(number);
@@ -253,8 +260,9 @@ impl<'a> Differences<'a> {
         self.ignored.extend(sql.filter(is_new));
     }
 
-    /// Reduces two results to what the proxy observes. It does not look up the names of types, and
-    /// only PostgreSQL sends command tags.
+    /// Returns copies of the simulator's result and the server's in which the parts that the proxy
+    /// cannot observe are made equal, so that the two can be compared. The proxy does not look up
+    /// the names of column types, and only PostgreSQL sends command tags.
     fn observable_parts(
         &self,
         expected: &QueryResult,
@@ -284,7 +292,8 @@ impl<'a> Differences<'a> {
         (left, right)
     }
 
-    /// Converts the values that only one side has decoded, so that both have the same types.
+    /// Converts the values that are typed on one side but plain text or bytes on the other, so that
+    /// the simulator's row and the server's can be compared. Dates and times of day are made equal.
     fn with_common_types(&self, expected: &[Value], actual: &[Value]) -> (Row, Row) {
         let mut expected = expected.to_vec();
         let mut actual = actual.to_vec();
@@ -353,8 +362,9 @@ fn literals(sql: &str, dialect: Dialect) -> Vec<Value> {
     values
 }
 
-/// Returns the words of a statement that are not literals or generated names, which differ from
-/// those in the schedule.
+/// Returns the words of a statement without its string literals, numbers and generated names (words
+/// with a digit, and the names of savepoints). Those parts vary from run to run, so this is used to
+/// recognize the same statement in another run.
 pub(crate) fn shape(sql: &str) -> Vec<&str> {
     let outside_quotes = sql.split('\'').step_by(2);
     let words =

@@ -1,8 +1,10 @@
 //! Runs the real programs on a real server in the order of a counterexample.
 //!
-//! The schedule only guides the run. Whatever order results, a violation of the property on the
-//! server confirms the finding. The results of the statements are compared to explain a run that
-//! has no violation, and for the anomalies, which consist of the rows that were read and written.
+//! The schedule only guides the run. Even if the programs end up in another order, a violation of
+//! the same property on the server confirms the finding. The results of the statements are also
+//! compared with the simulator's, for two purposes. They explain why a run has no violation. They
+//! are also the evidence for checks that cannot be evaluated from outside the server, such as the
+//! isolation anomalies.
 
 mod differences;
 mod producer;
@@ -47,11 +49,13 @@ use crate::proxy::process::{Member, Phase};
 use crate::proxy::request::Request;
 use crate::proxy::settings::Settings;
 
-/// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
-/// wait, so the cycle must have formed by then.
+/// The `deadlock_timeout` of the sessions that the schedule aborts in a deadlock, for the first and
+/// the second attempt. PostgreSQL checks for a deadlock only once per wait, after this time, so the
+/// cycle must have formed by then.
 const VICTIM_TIMEOUTS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 
-/// The `deadlock_timeout` of all other sessions.
+/// The `deadlock_timeout` of the sessions that the schedule does not abort in a deadlock. It is so
+/// long that they never check for one, and so never become the victim.
 const NO_DEADLOCK_CHECK: Duration = Duration::from_secs(3_600);
 
 /// The maximum time to wait for a request or a result that the schedule expects.
@@ -63,7 +67,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long the processes may be idle after the end of the schedule.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a stuck run is watched if it has a timer that cannot be made to expire.
+/// How long to wait for a blocked statement to resume if a real timer, such as a lock timeout,
+/// might still end the wait. Rowlock cannot make such a timer expire early.
 const TIMER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a notification may take to arrive.
@@ -72,21 +77,27 @@ const NOTIFICATION_DELAY: Duration = Duration::from_millis(100);
 /// The longest clock advance that is waited for in real time.
 pub const MAX_ADVANCE: Duration = Duration::from_secs(120);
 
-/// The limits on the rounds for a schedule whose order cannot be forced.
+/// The limits on repeated attempts at a schedule whose order cannot be forced on the server. The
+/// attempts stop after `MAX_ROUNDS` runs, after `ROUNDS_TIMEOUT`, or once `ENOUGH_REPRODUCTIONS`
+/// runs have shown the violation.
 const MAX_ROUNDS: u32 = 40;
 const ROUNDS_TIMEOUT: Duration = Duration::from_secs(60);
 const ENOUGH_REPRODUCTIONS: u32 = 3;
 
-/// The reason why equal results do not confirm a violation of progress.
+/// The message for a counterexample in which a process never makes progress. The server can repeat
+/// its results, but a finite run cannot confirm that it continues forever.
 const ENDLESS: &str = "every statement had the same result, but one run cannot show that a process \
                        never makes progress";
 
-/// How a run treats the preemptions of the schedule.
+/// How a run on the server handles the points at which the schedule interrupts a statement in the
+/// middle of its execution.
 #[derive(Clone, Copy, Debug)]
 enum Mode {
-    /// Statements are paused. Holds the `deadlock_timeout` of the planned victims.
+    /// The statement is really paused at that point, for example by making it wait for a lock. The
+    /// duration is the `deadlock_timeout` of the sessions that the schedule aborts in a deadlock.
     Forced(Duration),
-    /// A preempted statement is not waited for. The next event follows it after this delay.
+    /// The statement is not paused. The next event of the schedule starts after this delay, without
+    /// waiting for the statement to finish, so that the two may overlap by chance.
     Racing(Duration),
 }
 
@@ -97,8 +108,9 @@ pub struct ConfirmationRun {
     pub confirmation: Confirmation,
     /// The outcome of each event, as far as it was compared in the order of the schedule.
     pub outcomes: Vec<Option<ObservedOutcome>>,
-    /// If equal results are the evidence, the statements whose results were not required to be
-    /// equal, because they use no table, sequence or lock.
+    /// The statements whose results were allowed to differ from the simulator's, because they use
+    /// no table, sequence or lock. It is filled only if the confirmation rests on all other results
+    /// being equal, and not on a violation that was observed directly.
     pub ignored: Vec<Arc<str>>,
 }
 
@@ -138,23 +150,31 @@ impl SimulatedViolation<'_> {
 /// The result of one run.
 struct Attempt<'a> {
     is_violated: bool,
-    /// Why the server's run is no violation, if that needs saying.
+    /// Explains why the run on the server does not count as the violation, if there is a specific
+    /// reason, such as an outcome that a serial run has too.
     reason: Option<String>,
-    /// Whether it does not refute the counterexample either.
+    /// Whether a run without the violation is inconclusive, instead of showing that the simulator
+    /// was wrong. For example, the run may depend on timing.
     is_undecided: bool,
-    /// See [`Pacer::expired_hold`].
+    /// Explains why the schedule cannot be followed, if pausing a statement for as long as the
+    /// schedule requires has made its `lock_timeout` expire. See [`Pacer::expired_hold`].
     expired_hold: Option<String>,
-    /// The outcome with its finding, if the judge has objected to it.
+    /// The outcome of the run and the resulting finding, if the outcome differs from those of the
+    /// serial runs.
     rejected: Option<(Run, Finding)>,
     differences: Differences<'a>,
 }
 
 impl Proxy {
-    /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property, with a finding of the same kind. `server_ids` are the simulator's session and transaction IDs
-    /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
-    /// describe the server must be equal. `seed` is that of the check, from which the programs get the
-    /// seeds that they had on the simulator.
+    /// Runs the processes of `case` on the real server in the order of a counterexample of the
+    /// simulator, and checks whether they violate the same property, with a finding of the same
+    /// kind.
+    ///
+    /// `server_ids` are the session and transaction IDs that the simulator has used in the
+    /// counterexample. `seed` is the seed of the check, from which the programs get the same random
+    /// numbers as on the simulator. The [trace](Violation::trace) of `violation` identifies the
+    /// statements that only describe the server, such as `SELECT version()`. Without a trace, their
+    /// results must be equal too.
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -222,13 +242,15 @@ fn try_confirm(
     let mut serial = serial_runs(runner, violation)?;
     let mut run = |mode| {
         if evidence == Evidence::Outcomes && !earlier.is_empty() {
-            // This makes the setup and the clock generate other values.
+            // Run the setup again and let a second pass, so that generated values and timestamps
+            // differ from those of the last run and can be recognized.
             runner.database.forget_setup().map_err(Halt::Error)?;
             std::thread::sleep(AGREEMENT_INTERVAL);
         }
         let mut run = retry(runner, Discarded::Everything, |runner| {
             let run = attempt(runner, counterexample, &serial, mode, &mut timeouts)?;
-            // Values that vary can pass for a finding that is for review, or change the kind of another.
+            // A value that varies from run to run can look like a finding that is for review, or
+            // change the kind of another finding. Further serial runs rule that out.
             let is_doubtful = violation.is_for_review() || !run.is_violated;
             if let Some((outcome, finding)) = run.rejected.as_ref().filter(|_| is_doubtful) {
                 serial.reconsider(runner, case, outcome, finding)?;
@@ -314,7 +336,8 @@ fn try_confirm(
             difference,
             lacks_means: !has_means,
         },
-        // The rounds do not keep to the order of the events.
+        // These runs did not follow the order of the events exactly, so their outcomes cannot be
+        // shown next to the events.
         outcomes: Vec::new(),
         ignored,
     })
@@ -350,8 +373,9 @@ fn serial_runs(runner: &mut ServerRunner<'_>, violation: &Violation) -> Result<S
     }
 }
 
-/// Explains that a run shows no race. The runs on a server take time, which can hide a difference that
-/// the simulator sees.
+/// Returns the message for a run on the server whose outcome matches a serial run, so that it shows
+/// no race. Real runs take time, so timestamps are compared with a tolerance. The message then
+/// gives that tolerance, because it can hide a difference that the simulator sees.
 fn describe_acceptance(oracle: Option<&Oracle>) -> String {
     let reason = "the outcome is also that of a serial order";
     match oracle.and_then(Oracle::time_tolerance_seconds) {
@@ -395,7 +419,10 @@ fn policy(counterexample: SimulatedViolation<'_>, mode: Mode) -> Policy {
     }
 }
 
-/// Plans the delays that select the deadlock victims if the policy cannot.
+/// Plans delays between the events so that the server aborts the same statements in a deadlock as
+/// the schedule does. Normally `policy` achieves that by setting each session's `deadlock_timeout`,
+/// and there are no delays. They are needed if the processes have timeouts of their own that rule
+/// out changing that setting.
 fn pacer(counterexample: SimulatedViolation<'_>, policy: &Policy) -> Result<Pacer, Halt> {
     if !policy.keeps_deadlines() {
         return Ok(Pacer::default());
@@ -408,8 +435,9 @@ fn pacer(counterexample: SimulatedViolation<'_>, policy: &Policy) -> Result<Pace
     Pacer::new(&counterexample.violation.schedule.events, timeouts).map_err(Halt::Limit)
 }
 
-/// Returns whether the event chooses the second in which a program reads its clock. A real program
-/// cannot be made to follow that choice. Scripts with choices are rejected beside programs.
+/// Returns whether the event is the simulator's choice of the second in which a program reads its
+/// clock. A real program cannot be made to follow that choice. The only other choices here are
+/// those of a seed, because a case with programs may not have scripts that make choices.
 fn is_clock_choice(event: &Event) -> bool {
     matches!(event.action(), Some(ClientAction::Choose(_))) && chosen_seed(event).is_none()
 }
@@ -455,7 +483,9 @@ fn belongs_to(actor: &str, process: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Runs the programs once. `timeouts` holds those of each process, and gains any that the run reveals.
+/// Runs the programs once in the order of the counterexample. `timeouts` has the known timeout
+/// settings of each process. If the run reveals further ones that conflict with its
+/// `deadlock_timeout`, they are added, and the function fails with a retry.
 fn attempt<'a>(
     runner: &mut ServerRunner<'_>,
     counterexample: SimulatedViolation<'a>,
@@ -524,7 +554,8 @@ fn attempt<'a>(
     };
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
     follower.ends_idle &= !is_judged(violation) && violation.property != Property::Stuck;
-    // A busy machine can upset the order of the deadlines.
+    // If the run relies on delays to make the right timeout expire first, a busy machine can change
+    // the result. A run without the violation is then inconclusive.
     let mut is_undecided = pacer.first_timed_event().is_some();
     let mut reason = None;
     let mut history = None;
@@ -612,7 +643,7 @@ fn attempt<'a>(
     })
 }
 
-/// The way in which a run ends after its schedule.
+/// How a run ends when its processes continue freely after the last event of the schedule.
 enum End {
     Violated(Breach),
     /// The processes have ended or are idle, without a violation.
@@ -622,7 +653,8 @@ enum End {
 
 /// Performs the events of a schedule in a run.
 struct Follower<'a, 'b> {
-    /// Declared first, so that paused backends resume before the run ends them.
+    /// Declared before `run` so that it is dropped first. Paused server processes must resume
+    /// before the run terminates them.
     pauses: Pauses,
     run: Execution<'a>,
     events: &'a [Event],
@@ -630,8 +662,9 @@ struct Follower<'a, 'b> {
     mode: Mode,
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
-    /// The labels of the sessions that the schedule terminates before their first request. A label such as
-    /// `worker/2` is matched with a real connection only at that request, so the termination is put off until then.
+    /// The labels of the sessions that the schedule terminates before their first request. A label
+    /// such as `worker/2` is matched with a real connection only at that request, so the
+    /// termination is put off until then.
     killed: BTreeSet<Arc<str>>,
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
@@ -640,13 +673,14 @@ struct Follower<'a, 'b> {
     restarted: Vec<usize>,
 }
 
-/// The search for the request that an event stands for.
+/// The result of looking for the request of a real program that corresponds to a statement in the
+/// schedule.
 enum Match {
-    /// This connection holds it.
+    /// The proxy is holding the request back on the connection with this index.
     Found(usize),
     /// The event has no counterpart on a real server.
     Skip,
-    /// The process does not send it.
+    /// The process has ended or timed out without sending the request.
     Missing,
 }
 
@@ -713,20 +747,24 @@ impl Follower<'_, '_> {
             (Choice::Kill(_), _, None) => {
                 self.killed.insert(Arc::clone(&event.actor));
             }
-            // The session has sent nothing, so it holds nothing.
+            // The session has sent no request yet, so it has no locks or transaction that the event
+            // could affect.
             (_, _, None) => {}
         }
         Ok(true)
     }
 
-    /// Performs an event that only the live mode has. Returns whether it is one.
+    /// Handles the events that occur only in the schedules of workers that never exit (the live
+    /// mode): adding a job, delaying a reply, and restarting a worker. Returns whether `event` is
+    /// one of them.
     fn follow_live(&mut self, event: &Event) -> Result<bool, Halt> {
         let Choice::Step(id, _) = event.choice.uninterrupted() else {
             return Ok(false);
         };
         let process = usize::from(id.0);
         if process < self.run.members.len() {
-            // The proxy passes on every reply at once, and starts no program twice.
+            // These events cannot be imitated, and are skipped: the proxy passes on every reply at
+            // once, and never restarts a program.
             let is_network = matches!(
                 event.action(),
                 Some(ClientAction::HoldReply | ClientAction::DeliverReply)
@@ -737,7 +775,8 @@ impl Follower<'_, '_> {
             }
             return Ok(is_network || self.restarted.contains(&process));
         }
-        // This process adds the jobs, and no case declares it.
+        // An index beyond the processes of the case denotes the producer that adds the jobs. Its
+        // statements are sent through the proxy's own session.
         let statements = event.statement.iter();
         for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
             let dialect = self.run.database.dbms.dialect();
@@ -752,8 +791,9 @@ impl Follower<'_, '_> {
         self.run.settle().map(|()| true)
     }
 
-    /// Makes the idle connections cache the statements from this event on that need a cached plan,
-    /// unless a request is in flight.
+    /// Some counterexamples need a statement to run with a cached plan. This makes every connection
+    /// cache those statements that occur from the event `number` on. It does nothing while any
+    /// request is in flight.
     fn cache_statements(&mut self, number: usize) -> Result<(), Halt> {
         let later = self.events[number..].iter().flat_map(|e| &e.statement);
         let cached: Vec<Statement> = later.flat_map(|s| cacheable_parts(s, self.plans)).collect();
@@ -766,7 +806,8 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    /// Sends an HTTP request once its server listens. Returns whether the server did.
+    /// Sends an HTTP request to the application's server once that listens. Returns false, and
+    /// records a difference, if the server exits or does not listen in time.
     fn follow_arrival(
         &mut self,
         number: usize,
@@ -786,7 +827,8 @@ impl Follower<'_, '_> {
         self.run.settle().map(|()| true)
     }
 
-    /// Performs a step of a program that sends nothing. Returns whether the event is one.
+    /// Performs an event in which a program sends no SQL, such as reporting a line, starting late
+    /// or waking from a sleep. Returns false if `event` is not of that kind.
     fn follow_program(&mut self, event: &Event, process: usize) -> Result<bool, Halt> {
         match event.action() {
             _ if !self.run.members[process].is_program() => return Ok(false),
@@ -828,7 +870,8 @@ impl Follower<'_, '_> {
                 self.pauses.resume_backend(&mut self.run, at);
                 return self.run.kill_session(at);
             }
-            // The request that the simulator routes here has no counterpart on a real server.
+            // The simulator's pooler assigns a server connection to a request here, but the real
+            // client has no request waiting for one.
             Choice::Route(..) if !self.run.connections[at].is_queued() => return Ok(()),
             Choice::Route(_, slot) => {
                 self.run.connections[at].awaits_route = false;
@@ -865,13 +908,16 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    /// Suspends the blocked backends that the schedule resumes only after this event.
+    /// Suspends the database server's processes whose statements are blocked and must not resume
+    /// until after the event `number`. Otherwise they would continue as soon as their lock is
+    /// released, earlier than in the schedule.
     fn hold_late_waiters(&mut self, number: usize) -> Result<(), Halt> {
         let event = &self.events[number];
         if matches!(event.choice.uninterrupted(), Choice::Resume(_))
             && let Some(&at) = self.sessions.get(&event.actor)
         {
-            // The gate must be closed before the backend wakes up.
+            // If the statement is to pause again after it resumes, the lock that pauses it must be
+            // taken before its server process wakes up.
             self.prepare_pause(number, at)?;
         }
         if !self.run.database.can_suspend_backends() {
@@ -925,8 +971,8 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether the schedule leaves the request of this event in the queue of the pooler, instead of
-    /// giving it the first free server connection at once.
+    /// Returns whether the schedule leaves the request of this event in the queue of the pooler,
+    /// instead of giving it the first free server connection at once.
     fn is_routed_later(&self, number: usize) -> bool {
         let event = &self.events[number];
         let is_route = |e: &Event| matches!(e.choice.uninterrupted(), Choice::Route(..));
@@ -939,7 +985,8 @@ impl Follower<'_, '_> {
                 .is_some_and(is_route)
     }
 
-    /// Releases or loses the request that a connection holds.
+    /// Sends the request that the proxy has held back on the connection `at` to the server, or
+    /// breaks the connection instead if the event `number` says so.
     fn send(&mut self, number: usize, at: usize) -> Result<(), Halt> {
         if self.killed.remove(&self.events[number].actor) {
             self.run.kill_session(at)?;
@@ -947,7 +994,9 @@ impl Follower<'_, '_> {
         let awaits_route = self.is_routed_later(number);
         self.run.connections[at].awaits_route = awaits_route;
         if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
-            // In place of the handshake, the first request is lost.
+            // The schedule loses the connection during its handshake, which the real client has
+            // already completed. Losing its first request before it arrives is the closest
+            // equivalent.
             let is_sent = !is_handshake(&self.events[number]);
             return self
                 .run
@@ -965,8 +1014,8 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    /// Finds the request of a process that corresponds to a statement of the schedule. Requests that
-    /// precede it and execute nothing are released on the way.
+    /// Finds the request of a process that corresponds to a statement of the schedule. Requests
+    /// that precede it and execute nothing are released on the way.
     fn find_request(
         &mut self,
         number: usize,
@@ -998,7 +1047,8 @@ impl Follower<'_, '_> {
             // The simulator applies the startup parameters with a statement of its own.
             let is_startup =
                 bound.is_none() && is_setting(wanted, dialect) && self.differences.is_local(number);
-            // A driver adapts to the server's settings, with statements that use no table.
+            // A driver adapts to the server's settings with statements that use no table. On the
+            // real server it may omit some that it sent on the simulator, or send extra ones.
             let is_awaited =
                 |(_, request): &(usize, &Request)| self.is_sent_later(number, process, request);
             let is_omitted = self.differences.is_local(number) && held.iter().any(is_awaited);
@@ -1020,7 +1070,9 @@ impl Follower<'_, '_> {
                     self.run.release(at)?;
                     continue;
                 }
-                // The text can contain values that the program or the server generated.
+                // No pending request has matched for a while, so take the first. Its text may
+                // differ only because it contains values that the program or the server has
+                // generated.
                 (None, None, Some((at, _))) if start.elapsed() > Duration::from_millis(200) => {
                     Some(*at)
                 }
@@ -1075,8 +1127,9 @@ impl Follower<'_, '_> {
             _ => (Outcome::Waits(Vec::new()), &[][..]),
         };
         let actual = match (&self.events[number].outcome, actual, self.mode) {
-            // A statement is paused by making it wait. In a race it is not paused, and its result is
-            // compared at the event that continues it.
+            // The proxy pauses a statement by making it wait for a lock, so a wait matches an
+            // expected pause. In `Mode::Racing` the statement is not paused, and its result is
+            // compared later, at the event that continues it.
             (Some(pause @ Outcome::Pauses(_)), Outcome::Waits(_), _)
             | (Some(pause @ Outcome::Pauses(_)), _, Mode::Racing(_)) => pause.clone(),
             (_, actual, _) => actual,
@@ -1106,7 +1159,8 @@ impl Follower<'_, '_> {
                 return Ok(End::Violated(breach));
             }
             let moves = self.run.work();
-            // The schedule has gone on for as long as its workers were not idle.
+            // With `ends_idle`, the workers never exit. The schedule ends when they have become
+            // idle, so that counts as the end of the run.
             let is_idle = self.ends_idle && !self.run.connections.iter().any(|c| c.is_busy());
             if moves.is_empty() && (is_idle || self.run.is_finished()) {
                 let finding = checks.at_end(&mut self.run)?;
@@ -1150,7 +1204,8 @@ impl Follower<'_, '_> {
     }
 }
 
-/// Returns whether a request executes SQL that begins with a keyword. Only parsing it does not count.
+/// Returns whether a request executes SQL that begins with a keyword. Only parsing it does not
+/// count.
 fn has_command(request: &Statement, keyword: &str, dialect: Dialect) -> bool {
     let first = sql_text::words(&request.sql, dialect).next();
     request.kind == StatementKind::Sql

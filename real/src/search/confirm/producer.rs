@@ -1,4 +1,5 @@
-//! Adapts the recorded statements of a producer, which a confirmation sends in place of that program.
+//! Adapts the recorded statements of a *producer*, the program that adds jobs to a queue. A
+//! confirmation sends those statements itself instead of running the producer.
 
 use postgres_protocol::escape::escape_literal;
 use rowlock_model::sql_text::Statement;
@@ -6,8 +7,9 @@ use rowlock_model::{Dialect, Value};
 
 /// On PostgreSQL, replaces each parameter whose argument is a string by a constant.
 ///
-/// A schedule does not have the types of parameters. Most drivers leave the type of a string to the server, so
-/// that it also suits a column of the type `uuid`, for example. The server treats a constant in the same way.
+/// A schedule does not have the types of parameters. Most drivers leave the type of a string to the
+/// server, so that it also suits a column of the type `uuid`, for example. The server treats a
+/// constant in the same way.
 pub(super) fn with_untyped_strings(sql: &str, args: &[Value], dialect: Dialect) -> String {
     let mut text = sql.to_owned();
     let Some(statement) = Statement::parse(sql, dialect).filter(|_| dialect == Dialect::Postgres)

@@ -1,11 +1,13 @@
-//! Checks `serializable` on the server: the committed transactions of a run are sent again, one at a
-//! time, in every order that keeps the order within each process.
+//! Checks `serializable` on the server: the committed transactions of a run are sent again, one at
+//! a time, in every order that keeps the order within each process.
 //!
-//! A server cannot undo a transaction, so each order starts from the initial state. A transaction
-//! that changes nothing adds no orders, because it can run as soon as it gives its original results.
+//! A server cannot undo a committed transaction, so each order starts from the initial state. A
+//! transaction that changes nothing does not multiply the orders. It is tried at each point of an
+//! order until it gives its original results.
 //!
-//! A server cannot repeat its clock or its random numbers either. A search that fails because of
-//! values is therefore repeated, and the columns in which the two searches disagree are left out.
+//! A server cannot repeat its clock or its random numbers either. If no order matches and some
+//! differ only in values, all orders are therefore tried a second time. The columns that differ
+//! between the two passes hold generated values, and are no longer compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The transactions that a concurrent run has committed, and the tables after them.
 pub(super) struct History {
     transactions: Vec<Transaction>,
-    /// By the index of the connection.
+    /// The parameters with which each connection has logged in, by the index of the connection.
     handshakes: Vec<Handshake>,
     tables: Vec<Table>,
 }
@@ -57,7 +59,8 @@ impl Execution<'_> {
     }
 }
 
-/// The origin of some rows.
+/// Where a set of compared rows comes from: the result of a statement, or the final contents of a
+/// table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     /// The indexes of a transaction, of its statement, and of that statement's result.
@@ -65,7 +68,8 @@ enum Source {
     Table(Arc<str>),
 }
 
-/// The progress of the searches for one history.
+/// The state of the search for a serial order of the committed transactions that gives the same
+/// results as one concurrent run.
 struct Search<'a> {
     case: &'a Case,
     history: &'a History,
@@ -74,20 +78,23 @@ struct Search<'a> {
     has_effect: Vec<bool>,
     /// The columns that hold generated values.
     volatile: BTreeSet<(Source, usize)>,
-    /// The original values of those columns of results, as text.
+    /// The values that the `volatile` columns of query results had in the concurrent run, as text.
+    /// A later statement that contains one of them cannot be repeated faithfully.
     generated: BTreeSet<String>,
     /// The rows that differed from the original ones only in their values.
     mismatches: Vec<(Source, Vec<Row>)>,
-    /// The reason why the failure of an order proves nothing.
+    /// A reason why finding no equivalent serial order would not prove a violation, such as a
+    /// statement that uses a generated value. The result is then inconclusive.
     doubt: Option<&'static str>,
 }
 
-/// The way in which one run of a sequence of choices ends.
+/// The result of running the transactions in one serial order.
 enum Ending {
     /// This order of processes is equivalent to the concurrent run.
     Equivalent(Vec<usize>),
     Different,
-    /// A transaction turned out to have an effect.
+    /// A transaction that was assumed to change nothing has changed rows, sequences or locks. Its
+    /// position in the order matters after all, so the search starts again.
     Restart,
 }
 
@@ -145,7 +152,9 @@ fn project(rows: &[Row], is_selected: impl Fn(usize) -> bool) -> Vec<Vec<Option<
 }
 
 impl Search<'_> {
-    /// Finds the columns in which two searches disagree. Returns whether there are new ones.
+    /// Takes the mismatched rows from two passes over the same serial orders, and marks the columns
+    /// in which the passes differ as generated, so that they are no longer compared. Returns
+    /// whether it has found new ones.
     fn learn(&mut self, first: &[(Source, Vec<Row>)], second: &[(Source, Vec<Row>)]) -> bool {
         let known = self.volatile.len();
         if !first.iter().map(|m| &m.0).eq(second.iter().map(|m| &m.0)) {
@@ -193,8 +202,10 @@ impl Search<'_> {
         }
     }
 
-    /// Runs the transactions with an effect that `choices` lists, and continues to the end of one
-    /// order. Adds the alternatives on the way to `pending`.
+    /// Runs the transactions in one serial order, and compares their results with the concurrent
+    /// run. `choices` has the indexes of the first transactions to run, counting only those that
+    /// change something. After those, it takes the first possible transaction each time, and adds
+    /// the other possibilities to `pending`, to be tried in later runs.
     fn follow(
         &mut self,
         run: &mut Execution<'_>,
@@ -277,7 +288,8 @@ impl Search<'_> {
         if transaction.statements.is_empty() {
             return run.close_backend(at).map(|()| true);
         }
-        // The statements of a pipeline share a transaction even without a block.
+        // In PostgreSQL, the statements of a pipeline share a transaction even without `BEGIN`.
+        // They are now sent one at a time, so they need an explicit one.
         if run.database.dbms.info().has_pipelines && transaction.statements.len() > 1 {
             control(&mut run.connections[at], "BEGIN");
         }
@@ -319,7 +331,8 @@ impl Search<'_> {
         Ok(control(&mut run.connections[at], "COMMIT"))
     }
 
-    /// Returns the index of the connection that stands for that of a transaction.
+    /// Returns the index of the connection on which to repeat `transaction`. Each connection of the
+    /// concurrent run has one counterpart, which is opened on first use with the same parameters.
     fn session(&self, run: &mut Execution<'_>, transaction: &Transaction) -> Result<usize, Halt> {
         let peer = ConnectionId(transaction.connection as u32);
         if let Some(at) = run.connections.iter().position(|c| c.peer == peer) {
@@ -385,7 +398,8 @@ impl Search<'_> {
     }
 }
 
-/// Returns text that every notation of a value contains.
+/// Returns a piece of text that a statement contains if it uses this value, however the client
+/// formats it. For a timestamp, that is only its date.
 fn spelling(value: &Value) -> String {
     match value {
         Value::Timestamp(micros) | Value::TimestampTz(micros) => {

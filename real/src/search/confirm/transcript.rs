@@ -18,7 +18,8 @@ use crate::search::run::{distinct_orders, initial_seeds};
 /// The options of [`Proxy::record_serial_runs`](crate::proxy::Proxy::record_serial_runs).
 #[derive(Clone, Copy, Debug)]
 pub struct RecordingOptions {
-    /// The seed of the check, from which those of the programs are derived.
+    /// The seed of the whole check, from which the seed of each program's random numbers is
+    /// derived.
     pub seed: u64,
     /// How long a program may be idle.
     pub program_timeout: Duration,
@@ -30,7 +31,8 @@ pub struct RecordingOptions {
 /// One serial run on a server.
 #[derive(Clone, Debug)]
 pub struct Transcript {
-    /// The setup, followed by the initial rows. It is empty if the run started from the same state as the previous one.
+    /// The setup, followed by the initial rows. It is empty if the run started from the same state
+    /// as the previous one.
     pub setup: Vec<TimedEntry>,
     /// The requests of the processes, followed by the final state.
     pub run: Vec<TimedEntry>,

@@ -1,10 +1,14 @@
-//! Notices when the memory of *warm servers*, which keep running between runs, affects a race.
+//! Detects when a race is affected by state in the memory of *warm servers*, which are application
+//! servers that keep running between runs.
 //!
-//! A cache or a rate limiter outlasts the reset of the rows. It can hide a race, or look like one. A
-//! [`MemoryWatch`] looks for [symptoms](MemorySymptom) of that in every run. After one, the race is attempted
-//! again: after a login, on a new pair of servers, and finally with new processes for every run.
+//! The rows are reset before each run, but an in-memory cache or rate limiter is not. Such state
+//! can hide a race, or cause a difference that looks like one. A [`MemoryWatch`] looks for
+//! [symptoms](MemorySymptom) of it in every run. After a symptom, the race is attempted again with
+//! increasingly expensive remedies: logging in again, starting a new pair of servers, and finally
+//! starting new servers for every run.
 //!
-//! A difference between serial runs is a symptom only if two runs on new processes do not have it too.
+//! A difference between two runs of a serial order counts as a symptom only if two runs on newly
+//! started servers do not differ in the same way.
 
 mod symptoms;
 #[cfg(test)]
@@ -25,40 +29,53 @@ use super::options::{RaceKey, RacedRequest, ServerProfile};
 use super::run::Reach;
 use crate::halt::MemorySymptom;
 
-/// The statements of the requests of a race in each run, by the name of their group.
+/// The table accesses and results that the requests of a race have had, with one list for each
+/// distinct way in which a request has run. The key is the name of the group of identical
+/// processes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Samples(BTreeMap<Arc<str>, Vec<Sample>>);
 
 /// Returns the tables that a statement can access, if the catalog is known.
 type Resolve<'a> = &'a dyn Fn(&str) -> Option<Reach>;
 
-/// The changes to the servers that precede the next attempt at a race.
+/// What to do with the application servers before the next attempt at a race: send them the login
+/// requests again, replace them with new ones, both, or neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Remedy {
     pub(super) logs_in_again: bool,
     pub(super) replaces_pair: bool,
 }
 
-/// Follows the attempts at one race between two instances of a server command.
+/// Watches the runs of one race between two application servers that keep running, for signs that
+/// they carry state in memory from one run to the next. It also chooses what to change before the
+/// race is attempted again.
 pub(super) struct MemoryWatch<'a> {
     case: &'a Case,
     pub(super) recordings: &'a [RacedRequest],
     race: RaceKey,
-    /// A copy of the profile of the server, with the additions of this race.
+    /// A copy of what earlier races have learned about the application's server, to which this race
+    /// adds.
     pub(super) profile: ServerProfile,
-    /// The processes whose departures from their tests are known to have another cause than memory.
+    /// The indexes of the processes whose requests behave differently than in their tests for a
+    /// reason that is known not to be state in memory. Such a difference is no longer treated as a
+    /// symptom.
     pub(super) excused: BTreeSet<usize>,
-    /// The samples of the current attempt.
+    /// The statements and results of the requests in the runs of the current attempt at the race.
     pub(super) samples: Samples,
-    /// The samples with which every attempt starts.
+    /// The value to which `samples` is reset for each attempt. It is empty, except in the trial of
+    /// a fix, which starts with the samples of the original search.
     initial_samples: Samples,
-    /// The access of each statement that has been seen, unless it involves only its session.
+    /// Caches the tables that each SQL text uses. The value is `None` for a statement that concerns
+    /// only its own session, such as `BEGIN`.
     accesses: BTreeMap<String, Option<Arc<TableUse>>>,
-    /// Whether the pair has served no other race.
+    /// Whether the two servers were started for this race, and so cannot have state from another
+    /// race.
     is_pair_new: bool,
-    /// The depth of login before this race.
+    /// The value of [`ServerProfile::login_depth`] before this race, which says which login
+    /// requests the servers usually need.
     usual_depth: usize,
-    /// The number of [depths](Self::depths) that have been tried on this pair.
+    /// How many of the [alternative ways to log in](Self::depths) have been tried on the current
+    /// pair of servers.
     tried_depths: usize,
 }
 
@@ -86,7 +103,8 @@ impl<'a> MemoryWatch<'a> {
         }
     }
 
-    /// Compares the requests in every attempt with the samples of an earlier search too.
+    /// Makes every attempt start with `samples`, the statements and results from an earlier search
+    /// of the same race, so that new runs are also compared with those.
     pub(super) fn compare_with(&mut self, samples: &Samples) {
         self.initial_samples = samples.clone();
         self.forget_runs();
@@ -96,7 +114,8 @@ impl<'a> MemoryWatch<'a> {
         self.samples = self.initial_samples.clone();
     }
 
-    /// Returns the symptom because of which every run gets new processes, if there is one.
+    /// Returns the sign of state in memory because of which this race needs newly started servers
+    /// for every run, or `None` if the servers can keep running.
     pub(super) fn cold_reason(&self) -> Option<&MemorySymptom> {
         self.profile.cold.get(&self.race)
     }
@@ -113,7 +132,8 @@ impl<'a> MemoryWatch<'a> {
         let reach = resolve(sql)?;
         let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
         let mut names = parts.map(|part| fold(part.trim_matches(['"', '`'])));
-        // A foreign key or a trigger makes a write reach other tables too.
+        // Because of foreign keys and triggers, `reach.written` can have several tables. The target
+        // is the first of them that the statement names.
         let target = names.find_map(|name| reach.written.get(&*name).cloned());
         let access = (reach.is_opaque || !reach.read.is_empty()).then(|| TableUse {
             target: target.filter(|_| Verb::of(sql, dialect).is_write_or_copy()),
@@ -163,7 +183,9 @@ impl<'a> MemoryWatch<'a> {
         (sample, has_succeeded)
     }
 
-    /// Returns whether a request has read the written tables that it read in its test.
+    /// Returns whether the request of `process` has read, in `events`, every table that it read in
+    /// its test. Only the tables that the requests of the race write count, because a server may
+    /// safely cache the others.
     pub(super) fn has_read_as_recorded(
         &mut self,
         resolve: Resolve<'_>,
@@ -176,7 +198,9 @@ impl<'a> MemoryWatch<'a> {
         tables_read(&self.recorded(resolve, process), &written).is_subset(&read)
     }
 
-    /// Compares the statements of a process that has responded with its statements in the earlier runs.
+    /// Compares the statements of a process whose request has got its response with its statements
+    /// in the earlier runs, and remembers them. Fails if the request has skipped a table although
+    /// it had the same results until then, which suggests a cache.
     pub(super) fn inspect(
         &mut self,
         resolve: Resolve<'_>,
@@ -185,7 +209,8 @@ impl<'a> MemoryWatch<'a> {
     ) -> Result<(), MemorySymptom> {
         let written = self.written(resolve);
         let (sample, has_succeeded) = self.sample(resolve, events, process);
-        // The error handling of a request can begin at any statement.
+        // After a database error, a request may skip any of its remaining statements, so a missing
+        // one is no sign of a cache.
         if !has_succeeded {
             return Ok(());
         }
@@ -201,27 +226,35 @@ impl<'a> MemoryWatch<'a> {
         Ok(())
     }
 
-    /// Returns the differences between two runs of one serial order, apart from those that new processes
-    /// are known to have too.
+    /// Returns the differences between two runs of the same serial order that may come from state
+    /// in the servers' memory. It omits those that runs on newly started servers are known to have
+    /// too.
     pub(super) fn symptoms(&self, first: &Run, later: &Run) -> Vec<MemorySymptom> {
         let mut symptoms = differences(first, later, &self.case.ignore);
         symptoms.retain(|symptom| !self.profile.explains(symptom, &self.race));
         symptoms
     }
 
-    /// Returns whether it is known how two runs of this race on new processes differ.
+    /// Returns whether a serial order of this race has already been run twice on newly started
+    /// servers, to learn which differences occur without any state in memory.
     pub(super) fn knows_noise(&self) -> bool {
         self.profile.noise.contains_key(&self.race)
     }
 
-    /// Takes note of two runs of one serial order, each on new processes.
+    /// Records the differences between two runs of the same serial order, each on newly started
+    /// servers. State in memory cannot have caused them, so they will not count as symptoms.
     pub(super) fn add_noise(&mut self, first: &Run, later: &Run) {
         let differences = differences(first, later, &self.case.ignore);
         self.profile.noise.insert(self.race.clone(), differences);
     }
 
-    /// Returns the depths of login to try after a departure. The usual one is among them, because a
-    /// session can end. So is 0: the reset erases a new session that is in the database.
+    /// Returns the ways to log in that are tried, in this order, when a request has behaved
+    /// differently than in its test. Each is a position in [`RacedRequest::logins`], counting from
+    /// 1, or 0 for no login.
+    ///
+    /// The login that the servers usually get is tried again, because its session may have ended.
+    /// If they usually get one, 0 is tried too: if sessions are stored in the database, the reset
+    /// of the rows erases the new session, and only the recorded one is valid.
     fn depths(&self) -> Vec<usize> {
         let deepest = self.recordings.iter().map(|each| each.logins.len()).max();
         let deepest = deepest.unwrap_or_default();
@@ -229,8 +262,14 @@ impl<'a> MemoryWatch<'a> {
         (1..=deepest).chain(without_login).collect()
     }
 
-    /// Changes the conditions for the next attempt. Each change can be made only a few times, and new
-    /// processes have no symptoms.
+    /// Decides what to change after `symptom`, before the race is attempted again. If a request has
+    /// behaved differently than in its test, each way to log in is tried first. Then the servers
+    /// are replaced with a new pair. If a new pair has a symptom too, the race gets new servers for
+    /// every run. The exception is a request that fails as the first one on a new server: memory
+    /// cannot be the cause, so its difference is accepted from then on.
+    ///
+    /// The attempts always end, because each change is made only a few times, and servers that
+    /// start for every run are not watched.
     pub(super) fn treat(&mut self, symptom: MemorySymptom) -> Remedy {
         let mut remedy = Remedy::default();
         if let MemorySymptom::Departure {
@@ -246,7 +285,8 @@ impl<'a> MemoryWatch<'a> {
                 remedy.logs_in_again = true;
                 return remedy;
             }
-            // New processes need the login with which this pair has served the request.
+            // If a new pair has already handled a request correctly, its login works. Keep that
+            // login for the servers that will now be started for every run.
             let has_logged_in = self.is_pair_new && !is_instance_new;
             if !has_logged_in && !depths.is_empty() {
                 self.profile.login_depth = self.usual_depth;

@@ -1,4 +1,5 @@
-//! Recognizes, in the runs of one race, that a server has remembered something from an earlier run.
+//! Recognizes, by comparing the runs of one race, that an application server has kept state in
+//! memory from an earlier run.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,23 +10,27 @@ use rowlock_program::unix_time::UnixTime;
 
 use crate::halt::MemorySymptom;
 
-/// How often a random token changes between letters and digits, or to a capital, at least.
+/// The minimum number of character transitions for a word to count as a random token. A transition
+/// is a digit next to a letter, or a capital after a lowercase letter. For example, `a8f3` has
+/// three, and `item42` has one.
 const RANDOM_CHANGES: usize = 3;
 
-/// The tables that a statement uses, by their folded names.
+/// The tables that a statement uses, by their names in lowercase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TableUse {
     pub(super) tables: BTreeSet<Arc<str>>,
-    /// The table that it names in order to write it, if it is a write.
+    /// The table that the statement writes directly, as opposed to through a trigger or a foreign
+    /// key. It is `None` if the statement is not a write.
     pub(super) target: Option<Arc<str>>,
 }
 
 /// The statements of one request in one run, each with a hash of its result.
 pub(super) type Sample = Vec<(Arc<TableUse>, u64)>;
 
-/// Returns a table among `written` that a request has used in an `earlier` run, and should have used in a
-/// `later` one too, because it has had the same results up to that statement. A server may well cache
-/// the other tables.
+/// Looks for a statement that a request sent in an `earlier` run but skipped in a `later` one,
+/// although all results before that statement were the same. That suggests a cache in the
+/// application. Returns the table of the skipped statement. A skipped read counts only if its table
+/// is in `written`, the tables that the race writes, since caching any other table is harmless.
 pub(super) fn skipped_table(
     earlier: &Sample,
     later: &Sample,
@@ -33,7 +38,8 @@ pub(super) fn skipped_table(
 ) -> Option<Arc<str>> {
     let mut unmatched = Vec::from_iter(later);
     for (access, result) in earlier {
-        // The locking clause of a fix can make a statement reach more tables.
+        // A candidate fix may have added `FOR UPDATE`, which makes the same statement access more
+        // tables, so a superset also matches.
         let is_counterpart = |other: &TableUse| {
             other.target == access.target && other.tables.is_superset(&access.tables)
         };
@@ -54,7 +60,7 @@ pub(super) fn skipped_table(
     None
 }
 
-/// Returns the tables among `written` that some statements read without being writes.
+/// Returns the tables in `written` that are read by those of `accesses` that are not writes.
 pub(super) fn tables_read<'a>(
     accesses: impl IntoIterator<Item = &'a Arc<TableUse>>,
     written: &BTreeSet<Arc<str>>,
@@ -63,7 +69,8 @@ pub(super) fn tables_read<'a>(
     reads.flat_map(|read| &read.tables & written).collect()
 }
 
-/// Returns whether a word is a random token or a hash, unlike a state or a numbered name.
+/// Returns whether a word looks like a random token or a hash, such as `a8f3k2l9`, as opposed to a
+/// status such as `approved` or a numbered name such as `INV-1001`.
 fn looks_random(word: &str) -> bool {
     let is_change = |pair: &&[u8]| {
         pair.iter().all(u8::is_ascii_alphanumeric)
@@ -73,8 +80,10 @@ fn looks_random(word: &str) -> bool {
     word.as_bytes().windows(2).filter(is_change).count() >= RANDOM_CHANGES
 }
 
-/// Returns a value without its UUIDs, its times and its random tokens. Nearly every request writes
-/// some, and control runs for each column would start the server more often than all the races do.
+/// Returns `text` without its UUIDs, timestamps and random tokens. Nearly every request writes such
+/// values, and they differ in every run. If they counted as differences, the extra runs on new
+/// servers that rule out state in memory would start the application more often than all the races
+/// do.
 fn stable_part(text: &str, now_micros: i64) -> String {
     let text = rewrite_text(text, &|_| Some(String::new()));
     let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
@@ -85,7 +94,8 @@ fn stable_part(text: &str, now_micros: i64) -> String {
     times.fold(text.clone(), |rest, time| rest.replacen(time, "", 1))
 }
 
-/// Returns the stable part of each value in a column, in sorted order.
+/// Returns the values of a column in sorted order, each without its UUIDs, timestamps and random
+/// tokens.
 fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
     let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string(), now_micros);
     let mut all = Vec::from_iter(table.rows.iter().map(part));
@@ -93,9 +103,12 @@ fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
     all
 }
 
-/// Returns how two runs of the same serial order with the same keys differ, apart from tokens and times.
+/// Returns the differences between two runs of the same serial order with the same generated keys,
+/// ignoring random tokens, timestamps and the tables and columns in `ignore`.
 ///
-/// The oracle cannot tell: it would take a balance that drifts for a generated value.
+/// The comparison that finds races is not suitable for this. It treats any value that varies
+/// between serial runs as generated, so it would overlook a balance that changes because of a
+/// cache.
 pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<MemorySymptom> {
     let answers = |run: &Run| Vec::from_iter(run.answers().map(|(_, a)| Arc::clone(&a.text)));
     let mut symptoms = Vec::new();
@@ -135,7 +148,8 @@ mod tests {
 
     use super::*;
 
-    /// Each statement is a table, with `!` before it for a write, and its result.
+    /// Builds a sample from pairs of a table name and a result hash. A name with a leading `!` is a
+    /// write to that table, and any other is a read.
     fn sample(statements: &[(&str, u64)]) -> Sample {
         let convert = |&(name, result): &(&str, u64)| {
             let access = TableUse {

@@ -1,4 +1,5 @@
-//! Tests the symptoms that a watch notices, and the sequence of its remedies.
+//! Tests which signs of state in a server's memory a `MemoryWatch` notices, and the sequence of its
+//! remedies.
 
 use rowlock_model::schedule::{ProcessId, RequestId, Statement};
 use rowlock_model::{DbError, QueryResult, Value};
@@ -29,7 +30,8 @@ const BOTH: Remedy = Remedy {
     ..LOG_IN
 };
 
-/// A race between the requests 10 and 11, which read the settings and take a seat.
+/// A race between the recorded requests with the numbers 10 and 11. Each reads the table `setting`,
+/// and then reads and updates the table `seat`.
 struct Race {
     case: Case,
     recordings: [RacedRequest; 2],
@@ -102,7 +104,8 @@ fn skipped_seat() -> Result<(), MemorySymptom> {
     Err(MemorySymptom::Skipped("seat".into()))
 }
 
-/// Treats a departure of the second process. Returns the remedy and the new depth of login.
+/// Tells the watch that the request of the second process has behaved differently than in its test.
+/// Returns the remedy, and which set of login requests the next attempt uses (0 for none).
 fn depart(watch: &mut MemoryWatch<'_>, is_instance_new: bool) -> (Remedy, usize) {
     let remedy = watch.treat(MemorySymptom::Departure {
         process: 1,

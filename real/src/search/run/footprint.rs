@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Something that steps share. Tables and sequences are named in lowercase, without their schema.
+/// Something that the steps of different processes share, and that can make their order matter.
+/// Tables and sequences are named in lowercase, without their schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Object {
     /// The committed rows of a table. Only the end of a transaction writes them.
@@ -19,25 +20,32 @@ pub(crate) enum Object {
     NamedLocks,
     /// A SQLite file, with all its tables and its locks.
     File,
-    /// The sequence of the committed states of that file, each of which the properties must see.
+    /// The sequence of the committed states of the SQLite file. Every commit writes this object,
+    /// even if two commits change different tables, because the properties must be checked in each
+    /// intermediate state.
     Commits,
-    /// The read locks on that file that are held from one step to a later one, with a row for each process.
+    /// The read locks on the SQLite file that a process holds across steps. They are modeled as one
+    /// row for each process, so that the read locks of two processes do not conflict.
     ReadLocks,
-    /// The graph of waits, which decides on deadlocks.
+    /// The graph of which session waits for which. The order in which waits begin decides whether a
+    /// deadlock occurs, and which statement is aborted.
     Waits,
     /// The dependencies between PostgreSQL's serializable transactions.
     Serialization,
     /// The order of the server's timestamps.
     Clock,
-    /// The sequence of states and events that the properties see.
+    /// The sequence of states and events that the checked properties observe. A step writes this
+    /// object if a property can see its effect, so that the search tries both orders of two such
+    /// steps.
     Properties,
     /// The services that programs call, and whatever else they reach through the network.
     Services,
-    /// The remaining number of faults.
+    /// The number of injected faults, such as crashes, that the run may still have.
     Faults,
 }
 
-/// The rows that have these values in these columns. Without a column, it stands for all rows.
+/// Selects the rows of a table that have the given value in each given column, like `WHERE id = 7`.
+/// It maps column names to values. An empty pattern selects all rows.
 pub(crate) type Pattern = BTreeMap<Arc<str>, Arc<str>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,7 +66,9 @@ impl Access {
     }
 }
 
-/// The accesses of a step. It may have more than the step performs, but never fewer.
+/// The objects, such as tables, rows and locks, that a step reads and writes. If the footprints of
+/// two steps do not conflict, the search need not run both of their orders. A footprint may include
+/// accesses that the step does not make, but must never omit one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Footprint {
     /// Whether the step conflicts with every other step.
@@ -112,7 +122,8 @@ impl Footprint {
             || self.accesses.iter().any(overlaps)
     }
 
-    /// Returns whether `other` uses a table, a sequence or a named lock that this writes or locks.
+    /// Returns whether `other` uses a table, a sequence or a named lock that this footprint writes
+    /// or locks, regardless of which rows are involved.
     pub(crate) fn contends_with(&self, other: &Footprint) -> bool {
         self.accesses.keys().any(|object| match object {
             Object::Rows(table) => other.has(object) || other.has(&Object::Data(Arc::clone(table))),
@@ -144,7 +155,7 @@ impl Footprint {
         (!self.is_global && missing != Footprint::default()).then_some(missing)
     }
 
-    /// Returns the values in its patterns.
+    /// Returns all column values by which the accesses select rows, such as 7 for `WHERE id = 7`.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<str>> {
         let accesses = self.accesses.values().flatten();
         accesses.flat_map(|access| access.rows.values())
@@ -156,7 +167,8 @@ impl Footprint {
         reads.flat_map(|read| read.rows.values().cloned()).collect()
     }
 
-    /// Returns a copy whose patterns have only the values that satisfy `keeps`.
+    /// Returns a copy without the `column = value` conditions whose value `keeps` rejects. The
+    /// affected accesses then apply to more rows.
     pub(crate) fn with_values(&self, keeps: impl Fn(&str) -> bool) -> Footprint {
         let mut copy = Footprint {
             is_global: self.is_global,

@@ -1,4 +1,5 @@
-//! A run as a value: the [`Runner`] that makes one, and the records that it returns.
+//! Defines the [`Runner`] trait, which executes one run of a case, with the plans that it takes and
+//! the records that it returns. The search makes its decisions from these records alone.
 
 mod footprint;
 mod path;
@@ -34,29 +35,37 @@ pub(crate) trait Runner {
     /// Runs the processes concurrently.
     fn run(&mut self, plan: &RunPlan<'_>) -> Result<RunRecord, Halt>;
 
-    /// Removes the cause of a [`Retry`], as by loading a missing table, unless the code that noticed it has.
+    /// Prepares the next attempt by removing the cause of a [`Retry`], for example by loading a
+    /// missing table. For some reasons, the code that noticed the problem has already done so.
     fn remedy(&mut self, reason: Retry) -> Result<(), Halt>;
 
     /// Returns the tables that a statement can access, if the catalog is known.
     fn reach(&self, sql: &str) -> Option<Reach>;
 
-    /// Returns whether the processes are *warm servers*, which keep running from one run to the next.
+    /// Returns whether the processes are *warm servers*: application servers that keep running from
+    /// one run to the next, instead of being started for each run.
     fn is_warm(&self) -> bool;
 
-    /// Fails if the search is to make way for other races before its next order.
+    /// Fails with a limit if this search has used up its share of a scan's time while other races
+    /// are waiting. It is called before each concurrent run.
     fn check_time_slice(&self) -> Result<(), Halt>;
 
-    /// Stops some warm servers, so that the next run that needs them gets new ones.
+    /// Stops the pair of long-running application servers that `processes` selects, so that the
+    /// next run that needs the pair starts a new one.
     fn restart(&mut self, processes: Processes);
 
-    /// Makes a *control run*: repeats a serial order on warm servers, and returns its outcome. Fails with
-    /// [`Retry::Memory`] if that differs from the `first` one in a way that new processes would not.
+    /// Makes a *control run*, which checks that application servers that keep running have not
+    /// carried state over from earlier runs. It repeats a serial order, and returns the outcome.
+    /// `first` is the outcome of the first run of that order. Fails with [`Retry::Memory`] if the
+    /// two differ in a way in which two runs on newly started servers do not.
     fn run_control(&mut self, plan: &SerialPlan<'_>, first: &Run) -> Result<Run, Halt>;
 }
 
-/// Calls `attempt` until it returns something other than a [`Retry`], and has the runner remedy each.
-/// A reason that discards more than `at_most` is returned instead. For example, a caller that repeats only
-/// one run passes [`Discarded::Run`], and leaves a missing table to the caller that repeats the serial runs.
+/// Calls `attempt` until it returns something other than a [`Retry`]. After each retry, it asks the
+/// runner to remove the cause. A retry that invalidates more results than `at_most` is returned to
+/// the caller instead. For example, a caller that can repeat only one run passes
+/// [`Discarded::Run`]. A missing table, which invalidates the serial runs too, then goes to an
+/// outer caller that can repeat those.
 pub(crate) fn retry<R: Runner + ?Sized, T>(
     runner: &mut R,
     at_most: Discarded,
@@ -70,8 +79,8 @@ pub(crate) fn retry<R: Runner + ?Sized, T>(
     }
 }
 
-/// Turns an error or a limit into `None`, for work that a search can do without. A [`Retry`] concerns
-/// other runs too, so it is passed on.
+/// Turns an error or a limit into `None`, for work that a search can do without. A [`Retry`]
+/// concerns other runs too, so it is passed on.
 pub(crate) fn optional<T>(result: Result<T, Halt>) -> Result<Option<T>, Halt> {
     match result {
         Err(retry @ Halt::Retry(_)) => Err(retry),
@@ -79,7 +88,8 @@ pub(crate) fn optional<T>(result: Result<T, Halt>) -> Result<Option<T>, Halt> {
     }
 }
 
-/// Returns the seed that each process starts with in a check with the seed `seed`.
+/// Returns the initial seed for the random numbers of each process. The seeds are derived from
+/// `seed`, the seed of the whole check.
 pub(crate) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     let mut seeds = Vec::new();
@@ -89,17 +99,22 @@ pub(crate) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
     seeds
 }
 
-/// The processes that serve a run.
+/// Selects the operating system processes that execute the programs in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Processes {
-    /// The usual ones. In a concurrent run, recorded reactions may stand in for a program.
+    /// The processes that the search normally uses. In a concurrent run, the proxy may replay a
+    /// program's behavior from earlier runs instead of starting the program.
     #[default]
     Usual,
-    /// The usual ones, but no reaction is recorded or reused.
+    /// Like `Usual`, but every program really runs, and its behavior is not recorded for later
+    /// runs.
     Unrecorded,
-    /// Other ones, which log their call stacks. Warm servers have a second pair for this.
+    /// Separate processes that log the call stack of each statement. If application servers keep
+    /// running between runs, a second pair of them is kept for this purpose.
     Logging,
-    /// The usual pair of warm servers, each of which gets the request of the other.
+    /// The two application servers that normally keep running between runs, but each receives the
+    /// request that usually goes to the other. This exposes state that only one of the requests
+    /// leaves in memory.
     Exchanged,
 }
 
@@ -108,9 +123,11 @@ pub(crate) enum Processes {
 pub(crate) struct SerialPlan<'a> {
     pub(crate) order: &'a [Turn],
     pub(crate) processes: Processes,
-    /// Whether the sequences skip some values first, so that generated keys differ from the usual ones.
+    /// Whether the sequences skip some values first, so that generated keys differ from the usual
+    /// ones.
     pub(crate) is_perturbed: bool,
-    /// The results that the first turns have had in their test. The run fails if they depart from them.
+    /// The results that the first requests of `order` had in their test, such as their statuses.
+    /// The run fails if they have other results now.
     pub(crate) expected: &'a [KnownTurn],
 }
 
@@ -127,9 +144,11 @@ impl<'a> SerialPlan<'a> {
 /// The result of a serial run.
 #[derive(Debug, Default)]
 pub(crate) struct SerialRecord {
-    /// The outcome before the first turn, and that after each turn that has ended.
+    /// The outcome (rows, effects and answers) at the start, followed by the outcome after each
+    /// process or request of the order that has finished.
     pub(crate) outcomes: Vec<Run>,
-    /// The process whose turn did not end because it waited for a later one, if any.
+    /// The index of the process that did not finish, presumably because it waited for one that
+    /// comes later in the order. The run stops there.
     pub(crate) waiter: Option<usize>,
     /// The groups of the processes that failed, each with an explanation.
     pub(crate) failures: Vec<(Arc<str>, String)>,
@@ -137,14 +156,16 @@ pub(crate) struct SerialRecord {
 }
 
 impl SerialRecord {
-    /// Returns the final outcome of an order that has ended in an earlier run, and fails if it has not now.
+    /// Returns the final outcome of this run, which has repeated a serial order that is known to
+    /// finish. Fails with a limit if a process did not finish this time.
     pub(crate) fn into_outcome(mut self) -> Result<Run, Halt> {
         let last = self.outcomes.pop().filter(|_| self.waiter.is_none());
         last.ok_or_else(|| Halt::Limit(describe_instability("only one of them ended")))
     }
 }
 
-/// Explains that serial runs disagree in this way.
+/// Returns the message for two runs of the same serial order that had different outcomes.
+/// `difference` says how they differed.
 pub(crate) fn describe_instability(difference: &str) -> String {
     format!("the same serial order had different outcomes in two runs ({difference})")
 }
@@ -153,7 +174,8 @@ pub(crate) fn describe_instability(difference: &str) -> String {
 #[derive(Clone, Copy)]
 pub(crate) struct RunPlan<'a> {
     pub(crate) options: &'a SearchOptions<'a>,
-    /// The oracle by which the run will be judged. Without one, no outcome is recorded.
+    /// The correct outcomes, taken from the serial runs, with which this run will be compared. If
+    /// it is `None`, the outcome of the run is not recorded.
     pub(crate) oracle: Option<&'a Oracle>,
     pub(crate) prefix: Prefix<'a>,
     pub(crate) processes: Processes,
@@ -162,8 +184,10 @@ pub(crate) struct RunPlan<'a> {
 }
 
 impl RunPlan<'_> {
-    /// Returns whether a run may appear in a report, and so needs its call stacks and its output. The one
-    /// at which the search stops does, if no traced run reproduces its violation.
+    /// Returns whether `run` may be shown in a report, so that its call stacks and the output of
+    /// its programs must be collected. That is true of a traced run. It is also true of a run with
+    /// a violation that ends the search, because that run is shown if the violation does not occur
+    /// again in a traced run.
     pub(crate) fn may_report(&self, run: &RunRecord) -> bool {
         let options = self.options;
         let is_last = |breach: &Breach| options.stops_at(breach.finding.as_ref());
@@ -178,13 +202,17 @@ impl RunPlan<'_> {
     }
 }
 
-/// The moves with which a run begins, for as long as they are possible. It continues with the
-/// [default choices](Path::default_choice), which are those of the lockstep if there is no move here.
+/// The scheduling decisions with which a run begins, each with the index of its process. The run
+/// follows them until one is not possible or none is left, and then makes the [default
+/// choices](Path::default_choice). With an empty prefix, the processes alternate after every
+/// statement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Prefix<'a> {
-    /// There is a move for each statement.
+    /// The prefix has an entry for every statement that the processes send.
     Exact(&'a [(usize, Move)]),
-    /// A statement that the rewriter adds has no move, and is released just before the one that follows it.
+    /// The prefix was recorded before a candidate fix was applied, so it has no entries for the
+    /// statements that the fix adds. Each added statement is sent just before the original
+    /// statement that follows it.
     BeforeRewriting(&'a [(usize, Move)]),
 }
 
@@ -192,31 +220,37 @@ pub(crate) enum Prefix<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct RunRecord {
     pub(crate) path: Path,
-    /// Whether a breach has stopped the run before the end of its path.
+    /// Whether the run was stopped at a violation, before all processes had finished.
     pub(crate) is_cut: bool,
     pub(crate) events: Vec<Event>,
-    /// The violations that show without a comparison with the serial runs, such as a leaked lock.
+    /// The violations that can be detected without a comparison with the serial runs, such as a
+    /// leaked lock.
     pub(crate) breaches: Vec<Breach>,
-    /// The input of the judge, unless there is no oracle or a breach has ended the run.
+    /// The outcome and the logged accesses, which are compared with the serial runs. It is `None`
+    /// if the plan has no oracle to compare with, or if a violation has already ended the run.
     pub(crate) outcome: Option<(Run, Vec<Access>)>,
     /// The status of each HTTP response, with the target of a redirect.
     pub(crate) answers: Vec<String>,
     pub(crate) activity: Activity,
     /// The number of times that a statement has blocked.
     pub(crate) waits: u64,
-    /// Whether recorded reactions have stood in for a program.
+    /// Whether the proxy has replayed the recorded behavior of some program from earlier runs,
+    /// instead of running that program.
     pub(crate) has_reused: bool,
-    /// Why the runs so far prove nothing, as when a program has used a service that is not scheduled. Unlike
-    /// a [gap](Activity::gap), it may also stem from a serial run, and a later run may replace it.
+    /// A reason why the runs so far cannot show that there is no race, for example because a
+    /// program has used a service whose calls Rowlock does not control. It makes a passing search
+    /// `incomplete`, as [`Activity::gap`] does. Unlike that field, it can also come from a serial
+    /// run, and the value of the latest run replaces earlier ones.
     pub(crate) doubt: Option<String>,
     /// The call stack of each event, if the run [may be reported](RunPlan::may_report).
     pub(crate) stacks: BTreeMap<usize, CallStack>,
-    /// The label and the output of each program, under the same condition.
+    /// The label and the output of each program, if the run [may be reported](RunPlan::may_report).
     pub(crate) output: Vec<(String, String)>,
     pub(crate) data_flow: Option<DataFlow>,
 }
 
-/// A violated property, or a run that is for review.
+/// A violated property, or a difference that is for review, as it was detected in one run. It does
+/// not yet have a schedule or a cause.
 #[derive(Clone, Debug)]
 pub(crate) struct Breach {
     pub(crate) property: Property,
@@ -228,18 +262,23 @@ pub(crate) struct Breach {
 #[derive(Debug)]
 pub(crate) struct DataFlow {
     pub(crate) trace: Trace,
-    /// Its `property_input` is that of the last breach. The judge has had no part in it.
+    /// The reads and writes of each step. Its `property_input`, which says what the violated
+    /// property has looked at, refers to the last of the [`RunRecord::breaches`]. It does not yet
+    /// reflect the comparison with the serial runs.
     pub(crate) observed: Observed,
-    /// The text of each line that a program has reported, with the event that led to it.
+    /// The text of each line that a program has reported to Rowlock, such as `job 1 handled`, with
+    /// the index of the event that preceded it.
     pub(crate) reports: Vec<(Arc<str>, usize)>,
 }
 
-/// The tables that a statement can access, by their folded names.
+/// The tables that a statement can access, directly or through views, functions, triggers and
+/// foreign keys. The names are in lowercase, without a schema.
 #[derive(Debug)]
 pub(crate) struct Reach {
     pub(crate) read: BTreeSet<Arc<str>>,
-    /// Those among them that it can write or lock.
+    /// The tables in `read` that the statement can also write or lock.
     pub(crate) written: BTreeSet<Arc<str>>,
-    /// Whether it can take a named lock, or do something unknown.
+    /// Whether the statement can take an advisory or named lock, or has effects that could not be
+    /// determined. The sets of tables then do not describe all that it does.
     pub(crate) is_opaque: bool,
 }

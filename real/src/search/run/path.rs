@@ -1,4 +1,4 @@
-//! The choices that a concurrent run has had, and those that it has made.
+//! The scheduling decisions that were possible in a concurrent run, and those that were made.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,23 +7,29 @@ use rowlock_model::schedule::Loss;
 
 use super::Footprint;
 
-/// A choice of the search. It holds the index of a connection, unless it says otherwise.
+/// One scheduling decision of the search, such as sending the statement that a connection has
+/// pending (`Release`) or injecting a fault. The number in a variant is the index of a connection,
+/// unless the variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Move {
+    /// The proxy sends the request that it has held back on this connection to the database.
     Release(usize),
-    /// A stopped thread of a program on SQLite resumes. The first index is that of the process, and the second is the
-    /// position of the thread among its stopped threads.
+    /// A stopped thread of a program on SQLite resumes. The first index is that of the process, and
+    /// the second is the position of the thread among its stopped threads.
     Proceed(usize, usize),
     /// The server detects that the client has disconnected.
     Disconnect(usize),
     /// The script with this index sleeps or does application work.
     Local(usize),
-    /// The HTTP server with the first index receives its possible arrival with the second one.
+    /// An HTTP server receives a request. The first index is that of the process, and the second is
+    /// the position of the request among those that can arrive at it next.
     Receive(usize, usize),
+    /// The connection breaks while its pending request is in flight.
     Lose(usize, Loss),
     /// The process with this index crashes.
     Crash(usize),
-    /// The clocks of all programs on SQLite jump forward by this much. It counts as a move of the first process.
+    /// The clocks of all programs on SQLite jump forward by this much. Every move must belong to a
+    /// process, so this one is attributed to the first process.
     Delay(Duration),
 }
 
@@ -46,14 +52,17 @@ impl Move {
 /// A sequence of moves, each with the index of its process.
 pub(crate) type Order = Vec<(usize, Move)>;
 
-/// The moves that a process can make next. They count only its own connections.
+/// The moves that one process can make next. A connection in these moves is identified by its
+/// position among the connections of this process, and not by its index in the whole run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EnabledMoves {
     pub(crate) work: Vec<Move>,
-    /// The moves of threads that poll or wait for the others, each with its
-    /// [postponement](rowlock_program::sqlite::Stop::postponement).
+    /// The moves of threads on SQLite that are only polling or waiting for a lock. Each has a
+    /// [rank](rowlock_program::sqlite::Stop::postponement). These moves are made only if no process
+    /// has other work, and then those with the lowest rank come first.
     pub(crate) postponed: Vec<(u32, Move)>,
-    /// The faults that can happen to it while the budget lasts.
+    /// The faults, such as a crash, that can be injected into this process, as long as the run has
+    /// not had its maximum number of faults.
     pub(crate) faults: Vec<Move>,
     /// Whether one of its statements is waiting for a lock.
     pub(crate) is_blocked: bool,
@@ -61,8 +70,10 @@ pub(crate) struct EnabledMoves {
     pub(crate) is_running_program: bool,
 }
 
-/// Returns the moves that make progress in a state, each with its process. `enabled` has those of each process.
-/// If there are only postponed moves, it returns those that are postponed least.
+/// Returns the moves other than faults that can be made next, each with the index of its process.
+/// `enabled` has one element for each process. The postponed moves, which are those of threads that
+/// poll or wait, are returned only if there is no other work, and then only those with the lowest
+/// rank.
 pub(crate) fn possible_work<'a>(enabled: impl IntoIterator<Item = &'a EnabledMoves>) -> Order {
     let mut work = Order::new();
     let mut postponed = Vec::new();
@@ -85,18 +96,22 @@ pub(crate) fn possible_work<'a>(enabled: impl IntoIterator<Item = &'a EnabledMov
     work
 }
 
-/// A move of a process, and all that follows until the next choice.
+/// One scheduling decision in a run, such as sending a statement, with everything that happens
+/// until the next decision.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) choice: (usize, Move),
-    /// The [default choice](Path::default_choice) at this point.
+    /// The move that [`Path::default_choice`] would have made at this point. It differs from
+    /// `choice` if the prescribed order has overridden it.
     pub(crate) default: (usize, Move),
     /// The indexes of its events in the run.
     pub(crate) events: Range<usize>,
     pub(crate) footprint: Footprint,
-    /// A hash of the kinds of its results.
+    /// A hash of the command tags, row counts and error codes of the step's results, without the
+    /// values in the rows. It is used to recognize the same step in another run.
     pub(crate) signature: u64,
-    /// Whether a choice of the server can have changed its results.
+    /// Whether the results may depend on a decision of the database server that the search cannot
+    /// control, such as which of several waiting statements gets a lock first.
     pub(crate) may_vary: bool,
     /// The processes that took part, in ascending order, with their enabled moves afterward.
     pub(crate) enabled: Vec<(usize, EnabledMoves)>,
@@ -105,7 +120,7 @@ pub(crate) struct Step {
 /// The steps of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Path {
-    /// Whether the processes take turns after every step.
+    /// Whether the run is in *lockstep*, which means that the processes alternate after every step.
     pub(crate) is_lockstep: bool,
     /// The enabled moves of each process before the first step.
     pub(crate) start: Vec<EnabledMoves>,
@@ -117,8 +132,10 @@ impl Path {
         self.steps.iter().map(|step| step.choice).collect()
     }
 
-    /// Chooses the next move once a run has left its prefix. In lockstep, it belongs to
-    /// the process that has waited longest. Otherwise it avoids a preemption.
+    /// Chooses the next move once the prescribed start of the order has been used up. If the
+    /// processes alternate after every step (`is_lockstep`), it is a move of the process that has
+    /// not moved for the longest time. Otherwise the process that moved last continues if it can,
+    /// and the same rule applies only if it cannot.
     pub(crate) fn default_choice(&self, enabled: &[EnabledMoves]) -> Option<(usize, Move)> {
         let Path {
             steps, is_lockstep, ..

@@ -2,8 +2,8 @@
 
 use rowlock_scenarios::{Case, Scenario, Source};
 
-/// Returns a case with groups of these sizes, named `a`, `b` and so on. Each process is an HTTP server
-/// with one request.
+/// Returns a case with groups of these sizes, named `a`, `b` and so on. Each process is an HTTP
+/// server with one request.
 pub(crate) fn case_of(sizes: &[usize]) -> Case {
     let mut text = r#"
         title = "A race"

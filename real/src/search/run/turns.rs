@@ -10,13 +10,16 @@ use crate::halt::Halt;
 /// The maximum number of serial orders.
 const MAX_ORDERS: usize = 120;
 
-/// Up to this number of turns, the orders that only exchange identical processes are run too.
+/// If a case has at most this many [turns](Turn) (processes or HTTP requests), all their
+/// permutations are run, even those that only exchange identical processes.
 const MAX_EXCHANGED_TURNS: usize = 3;
 
-/// The maximum number of [distinct orders](distinct_orders) of which all are run.
+/// If a case has at most this many [distinct serial orders](distinct_orders), all of them are run.
+/// Otherwise only a selection is.
 const MAX_DISTINCT_ORDERS: usize = 6;
 
-/// A process, or one request to it if it is an HTTP server.
+/// One unit of a serial run, which finishes before the next begins. It is the whole work of a
+/// process or, if the process is an HTTP server, one request to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
     pub(crate) process: usize,
@@ -35,7 +38,9 @@ fn turns(case: &Case) -> Vec<Turn> {
     turns
 }
 
-/// Returns the name of each turn, as in [`SerialRun::order`](rowlock_oracle::SerialRun::order).
+/// Returns a name for each element of a serial order, as
+/// [`SerialRun::order`](rowlock_oracle::SerialRun::order) needs it: the title of the HTTP request,
+/// or else the name of the process's group.
 pub(crate) fn turn_names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
     let name = |turn: &Turn| {
         let group = &case.processes[turn.process].group;
@@ -45,7 +50,8 @@ pub(crate) fn turn_names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
 }
 
 /// Returns the serial orders that differ in more than the exchange of identical processes. If there
-/// are many, each kind of turn comes first in one of them.
+/// are more than `MAX_DISTINCT_ORDERS`, it returns only one order for each distinct process or
+/// request, in which that process or request comes first.
 pub(crate) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {
     let class = |turn: &Turn| (&case.processes[turn.process].group, turn.request.clone());
     let mut all = all_orders(case).unwrap_or_default();
@@ -94,7 +100,8 @@ pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
     }
     let mut orders: Vec<Vec<Turn>> = prefixes.into_iter().map(|(order, _)| order).collect();
     if !exchanges {
-        // One order with other instances reveals the tokens and identities that they store.
+        // Add one order in which identical processes run in reverse. Comparing it with the first
+        // order shows which stored values, such as tokens and process IDs, depend on the instance.
         let mut rest = turns.clone();
         let last_twin = |turn: &Turn| {
             let at = rest.iter().rposition(|other| class(other) == class(turn));

@@ -27,14 +27,17 @@ pub(crate) struct Checks<'a> {
     /// The only property to check, or `None` for all that the case has.
     only: Option<&'a Property>,
     oracle: Option<&'a Oracle>,
-    /// The start of the run, if its outcome is going to be judged by `oracle`.
+    /// The tables and the time at the start of the run. They are recorded only if the outcome is
+    /// going to be compared with the serial runs in `oracle`.
     start: Option<Start>,
     /// The process whose failure has been reported.
     pub(crate) failed: Option<usize>,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
-    /// The error of each property whose query has been invalid so far, or `None` once it has run. A program on
-    /// SQLite usually creates its tables itself, so the error counts only if it lasts until the end.
+    /// For each property by name, the error of its query if that has failed every time so far, or
+    /// `None` once the query has succeeded. A program on SQLite usually creates its tables itself,
+    /// so an early failure is expected. It is reported only if the query has still not succeeded
+    /// when the run ends.
     invalid: BTreeMap<String, Option<Halt>>,
 }
 
@@ -123,7 +126,8 @@ impl<'a> Checks<'a> {
                         monitor.leave(state, process);
                     }
                 }
-                // The judge decides what it means, once the run has ended.
+                // The outcome will be compared with the serial runs at the end, and that comparison
+                // decides whether the failure is a violation.
                 Observation::Failed(..) if self.start.is_some() => {}
                 Observation::Failed(process, reason) => {
                     let label = &run.members[process].label;
@@ -135,12 +139,15 @@ impl<'a> Checks<'a> {
                     self.report(Guarantee::NoDeadlock.into(), detail);
                 }
                 Observation::Leak(detail) => self.report(Guarantee::NoLeak.into(), detail),
-                // In a confirmation, it is a difference from the simulator.
+                // While a counterexample is confirmed, invalid SQL is reported as a difference from
+                // the simulator instead of as an error.
                 Observation::InvalidSql(..) if self.only.is_some() => {}
                 Observation::InvalidSql(process, error, message) => {
                     let member = &run.members[process];
                     let is_expected = |o: &Oracle| o.blames_schema_change(&member.group, &error);
-                    // The judge accepts any answer after a fault.
+                    // Invalid SQL is left to the comparison with the serial runs if a migration may
+                    // have caused it. That comparison accepts any answer after an injected fault,
+                    // so it would hide the error of such a process.
                     if member.is_excused || !self.oracle.is_some_and(is_expected) {
                         return Err(Halt::invalid(message));
                     }
@@ -168,7 +175,8 @@ impl<'a> Checks<'a> {
         Ok(self.breach.take())
     }
 
-    /// Returns the input of the judge for a run that has ended, if there is an oracle.
+    /// Returns the outcome of a run that has ended and its logged accesses, for the comparison with
+    /// the serial runs. Returns `None` if there are no serial runs to compare with.
     pub(crate) fn outcome(
         &self,
         run: &mut Execution<'_>,

@@ -1,4 +1,5 @@
-//! Records the transactions that the processes of a run commit, and the conflicts that they meet.
+//! Records the transactions that the processes of a run commit, and summarizes the statements and
+//! errors of each process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::proxy::sqlite::FileStep;
 #[derive(Clone, Debug)]
 pub(crate) struct Logged {
     pub(crate) statement: Statement,
-    /// See [`Request::standalone`](crate::proxy::request::Request::standalone).
+    /// The protocol messages that run this statement in another session. See
+    /// [`Request::standalone`](crate::proxy::request::Request::standalone).
     pub(crate) standalone: Vec<u8>,
     pub(crate) result: BatchResult,
 }
@@ -53,21 +55,28 @@ pub(crate) struct CommitLog {
     open: BTreeMap<usize, Open>,
     /// In the order of their commits.
     pub(crate) committed: Vec<Transaction>,
-    /// The number of transactions for which it has been decided whether they have written.
+    /// The number of leading entries of `committed` that have been processed, so that their
+    /// `has_written` is final.
     seen: usize,
-    /// It is read only when one of the `writers` needs it.
+    /// A value that changes whenever a write is committed. Comparing it before and after a commit
+    /// detects writes that no reply counts, such as those of a function. It takes a query, so it is
+    /// read only while one of the `writers` has a transaction.
     data_version: Option<Vec<Row>>,
-    /// The number of tables that `data_version` covers, unless it covers all.
+    /// The number of tables that the run may have written when `data_version` was read, which
+    /// covers only those tables. It is `None` if `data_version` covers all tables.
     extent: Option<usize>,
     /// The connections whose transactions may write.
     writers: BTreeSet<usize>,
     /// Whether a statement continued in further requests, which are not recorded.
     pub(crate) is_partial: bool,
-    /// See [`Oracle::watches`](rowlock_oracle::Oracle::watches).
+    /// The tables in which a lost update can be detected only from the order of reads and commits,
+    /// because their values cannot be compared. See
+    /// [`Oracle::watches`](rowlock_oracle::Oracle::watches).
     pub(crate) watched: Vec<Arc<str>>,
     /// The statements and commits of the clients, if a table is watched.
     pub(crate) accesses: Vec<Access>,
-    /// By process. That of an HTTP server begins with its first request.
+    /// A summary of the statements of each process, by its index. For an HTTP server, it omits the
+    /// statements before the first request.
     pub(crate) summaries: BTreeMap<usize, StatementSummary>,
 }
 
@@ -99,8 +108,8 @@ impl CommitLog {
         }
     }
 
-    /// Records a completed request. Returns whether its connection has a transaction afterward that can
-    /// still commit.
+    /// Records a completed request. Returns whether its connection has a transaction afterward that
+    /// can still commit.
     fn record(
         &mut self,
         process: usize,
@@ -167,8 +176,9 @@ impl CommitLog {
     }
 }
 
-/// Adds a step on SQLite to the summary of its process. `has_logged_write` tells whether a statement of the
-/// current transaction is known to have matched a row. If none is, the changed rows stand for the statements.
+/// Adds a step of a program on SQLite to the summary of its process. The SQL is known only if the
+/// program logs it. `has_logged_write` tracks whether a logged write of the current transaction has
+/// matched a row. If none has, the writes are inferred from the rows that have changed in the file.
 fn summarize_file_step(
     summary: &mut StatementSummary,
     step: &FileStep,
@@ -185,7 +195,8 @@ fn summarize_file_step(
         is_in_transaction: step.is_writing,
     };
     for (statement, result) in step.results() {
-        // A write that has matched no row can excuse its process, so an unknown count must not pass for 0.
+        // A write that has matched no row is evidence that the process lost a race and rightly did
+        // nothing. An unknown row count must therefore not be treated as 0.
         let has_matched = matches!(statement.end, Some(Ok(None | Some(1..))));
         *has_logged_write |= has_matched && Verb::of(&statement.sql, Dialect::Sqlite).is_write();
         let exchange = Exchange {
@@ -235,7 +246,9 @@ impl Execution<'_> {
 }
 
 impl Listener for CommitLog {
-    /// Reads the version of the data before a write, unless it is known for all tables that matter.
+    /// Before a request that may write, reads `data_version`, so that a change can be detected at
+    /// the commit. The earlier reading is kept if it still covers all tables that the run may have
+    /// written.
     fn on_request(&mut self, run: &mut Execution<'_>, at: usize, _: &Request) {
         if run.tracker().is_none_or(|tracker| tracker.may_write(at)) {
             self.writers.insert(at);
@@ -246,7 +259,8 @@ impl Listener for CommitLog {
         }
     }
 
-    /// Only one connection of a SQLite file can write at a time, so all those of a process count as one.
+    /// Only one connection of a SQLite file can write at a time, so all those of a process count as
+    /// one.
     fn on_file_step(&mut self, run: &mut Execution<'_>, step: &FileStep) {
         let process = step.process;
         let errors = step
@@ -282,7 +296,8 @@ impl Listener for CommitLog {
         self.seen = self.committed.len();
     }
 
-    /// Records the end of the session, because it releases its locks.
+    /// Logs the end of a session as a transaction without statements. It releases the session's
+    /// locks, so a serial replay of the log must include it.
     fn on_close(&mut self, run: &Execution<'_>, at: usize) {
         self.open.remove(&at);
         self.writers.remove(&at);
@@ -348,7 +363,9 @@ impl Listener for CommitLog {
 }
 
 impl CommitLog {
-    /// Records the commit before the statements, because one that has waited for it sees its rows.
+    /// Appends the latest commit, with the rows of the watched tables, and then the completed
+    /// statements to `accesses`. The commit comes first, because a statement that completes at the
+    /// same time may have waited for it, and then sees its rows.
     fn log_accesses(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
         let is_watched = |name: &str| self.watched.iter().any(|table| **table == *name);
         if let Some(writer) = self.committed[self.seen..].iter().find(|t| t.has_written)

@@ -1,4 +1,5 @@
-//! Releases the requests of the processes in a given order, and records the steps.
+//! Makes a concurrent run: sends the held-back statements of the processes to the database in a
+//! given order, and records the steps.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
@@ -20,14 +21,18 @@ use crate::search::run::{
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The maximum number of choices in one run, which ends polling loops.
+/// The maximum number of scheduling decisions in one run. It stops a run in which a program polls
+/// forever.
 const MAX_CHOICES: u32 = 1_000;
 
-/// How long a run may continue once it has more steps than any other, as a multiple of the program timeout.
+/// How long a run may continue once it has more steps than any other, as a multiple of the program
+/// timeout.
 const RUN_TIMEOUT_FACTOR: u32 = 3;
 
 impl Execution<'_> {
-    /// Returns the moves that make progress, each with its process.
+    /// Returns everything that can happen next apart from faults and postponed moves, such as
+    /// sending a held-back statement or delivering an HTTP request. Each move comes with the index
+    /// of its process.
     pub(crate) fn work(&self) -> Vec<(usize, Move)> {
         let mut moves = Vec::new();
         let mut connections = Vec::from_iter(self.connections.iter().enumerate());
@@ -52,7 +57,8 @@ impl Execution<'_> {
         moves
     }
 
-    /// Returns the [postponed](EnabledMoves::postponed) moves of a process.
+    /// Returns the moves of the threads of a process that are only polling or waiting for a SQLite
+    /// lock, each with its rank. See [`EnabledMoves::postponed`].
     pub(super) fn postponed_work(&self, process: usize) -> Vec<(u32, Move)> {
         let stops = self.stops(process).into_iter().enumerate();
         stops
@@ -80,8 +86,10 @@ impl Execution<'_> {
     }
 }
 
-/// Hashes the kinds of some outcomes. Values are omitted, because timestamps and tokens differ between
-/// runs, and so is the order in which waiters completed.
+/// Hashes the command tags, row counts and error codes of some events, so that a step can be
+/// recognized in another run. The values in rows are omitted, because timestamps and tokens differ
+/// between runs. The hash does not depend on the order of the events, because statements that
+/// waited can complete in any order.
 fn signature(events: &[Event]) -> u64 {
     let hash = |event: &Event| {
         let mut hasher = DefaultHasher::new();
@@ -96,8 +104,9 @@ fn signature(events: &[Event]) -> u64 {
     events.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
-/// Returns each process's moves. The position of a connection among those of its own process does
-/// not depend on the order in which the processes have connected.
+/// Returns the possible next moves of each process. A move identifies a connection by its position
+/// among those of its own process. Unlike the index in the run, that does not depend on the order
+/// in which the processes have connected.
 fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
     let mut all = vec![EnabledMoves::default(); run.members.len()];
     for (process, work) in run.work() {
@@ -129,8 +138,9 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
     all
 }
 
-/// Runs the processes in the order of a plan. Returns a record that has only the path, the breaches and the
-/// outcome. `longest_run` is the largest number of steps in an earlier run.
+/// Runs the processes in the order of a plan. The returned record has only the steps, the detected
+/// violations and the outcome; [`complete`] adds the rest. `longest_run` is the largest number of
+/// steps in an earlier run, beyond which this run is given a time limit.
 pub(super) fn follow(
     run: &mut Execution<'_>,
     checks: &mut Checks<'_>,
@@ -162,7 +172,8 @@ pub(super) fn follow(
                 return Ok(record);
             }
         }
-        // A run that is no longer than an earlier one is slow at worst, as on a busy machine.
+        // Start the timeout only once the run has more steps than any earlier one. Until then it is
+        // probably not endless, but only slow, as on a busy machine.
         if path.steps.len() <= longest_run {
             since = Instant::now();
         }
@@ -283,8 +294,9 @@ pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     record.events = std::mem::take(&mut run.events);
 }
 
-/// Handles a state without moves in which some process has not ended. Returns `None` if a timer
-/// has made something happen.
+/// Handles a state in which no statement can be sent although some process has not ended, by
+/// waiting for a timer to fire. Returns `None` if something has happened and the run can continue,
+/// or the violation `stuck` if statements are blocked forever. Otherwise it fails with a limit.
 fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Option<Breach>, Halt> {
     let sleeper = run.members.iter().find(|m| m.phase == Phase::Asleep);
     let sleeper = sleeper.map(|member| match &member.server.state {

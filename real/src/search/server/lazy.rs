@@ -1,8 +1,9 @@
-//! Leaves large tables empty until a statement can reach them.
+//! Leaves large tables empty until a statement can read them, which saves the time of loading their
+//! rows.
 //!
-//! A race can take a path that its test did not, so the tables that it needs are not known in advance.
-//! The run that first reaches such a table has seen wrong rows. The search then
-//! begins again with that table.
+//! In a race, a request can take a code path that it did not take in its test, so the tables that
+//! it needs are not known in advance. The first run that uses an empty table has seen the wrong
+//! rows. The search then begins again with that table loaded.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,7 +29,7 @@ impl InitialRows {
         let tables = lazy_tables.iter().cloned();
         let (needed, omitted): (Vec<_>, Vec<_>) =
             tables.partition(|table| table.is_needed.load(Relaxed));
-        // The script of the test ends by setting the sequences.
+        // `rows` must come last, because it ends by setting the sequences.
         let script = String::from_iter(needed.iter().map(|table| table.script())) + rows;
         InitialRows {
             script: Some(script.into()),

@@ -37,11 +37,13 @@ use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::warm::Pair;
 
-/// The number of different lengths that a step has in the serial runs of programs on SQLite. They are few, so that
-/// no lease expires because of them.
+/// The number of different durations that the virtual clock gives to a step in the serial runs of
+/// programs on SQLite. Varying the duration reveals which stored values are measured times. The
+/// longest is this many times the shortest, so the number is small to keep leases from expiring.
 const STEP_TIMES: u32 = 7;
 
-/// Sees a concurrent run before its sessions end, and may change its record.
+/// A hook that is called at the end of each concurrent run, while its sessions are still open. It
+/// may change the record of the run.
 type Inspect = Rc<dyn Fn(&mut Execution<'_>, &mut RunRecord) -> Result<(), Halt>>;
 
 pub(super) struct ServerRunner<'a> {
@@ -50,18 +52,21 @@ pub(super) struct ServerRunner<'a> {
     test: Option<&'a RecordedTest>,
     pub(super) policy: Policy,
     pub(super) interrupt: Interrupt<'a>,
-    /// Present if the processes are instances of a server command.
+    /// Looks for state that application servers keep in memory between runs. It is present only if
+    /// the processes are servers that a scan starts with a command.
     pub(super) watch: Option<MemoryWatch<'a>>,
     pub(super) inspect: Option<Inspect>,
     rows: InitialRows,
     histories: Histories,
     /// The labels of the programs that have been told that they are idle in some run.
     pub(super) told_idle: BTreeSet<Arc<str>>,
-    /// The texts of the statements in all runs, once a program has been told that it is idle.
+    /// The SQL of all concurrent runs since a worker was first told that it is idle. It is used to
+    /// check that the worker has not exited too early.
     pub(super) statements: BTreeSet<Arc<str>>,
     /// The largest number of steps in a concurrent run.
     longest_run: usize,
-    /// Whether a run may have changed the data, so that later ones need not find that out.
+    /// Whether an earlier run, or the recorded test, may have changed the data. Once it is set,
+    /// later runs skip the queries that compare the data before and after them.
     may_have_written: bool,
     /// The number of serial runs since the search has last started over.
     serial_runs: u64,
@@ -100,7 +105,8 @@ impl<'a> ServerRunner<'a> {
         runner
     }
 
-    /// Forgets the earlier runs, and adds the tables that they have missed to the initial rows.
+    /// Forgets the earlier runs, and adds to the initial rows the tables that were left empty but
+    /// have turned out to be needed.
     fn start_over(&mut self) {
         self.histories = Histories::default();
         self.serial_runs = 0;
@@ -128,7 +134,8 @@ impl<'a> ServerRunner<'a> {
         }
     }
 
-    /// Passes a new run to `work`, together with the watch if the servers are warm.
+    /// Resets the database, creates a run, and passes it to `work`. If the application servers keep
+    /// running between runs, `work` also gets the watch that looks for state in their memory.
     pub(super) fn execute<T>(
         &mut self,
         mut policy: Policy,
@@ -152,13 +159,17 @@ impl<'a> ServerRunner<'a> {
 }
 
 impl Execution<'_> {
-    /// Fails with a [`Retry`] if a serial or concurrent run that has stopped contradicts the way it was made.
+    /// Checks that a serial or concurrent run which has ended was consistent with the shortcuts of
+    /// the search, and fails with a [`Retry`] if not. One shortcut is to pass on messages that only
+    /// parse a statement without varying their order. The other is to keep application servers
+    /// running between runs.
     fn check_assumptions(
         &self,
         case: &Case,
         watch: Option<&mut MemoryWatch<'_>>,
     ) -> Result<(), Halt> {
-        // Parsing takes a weak table lock and reads the schema.
+        // Parsing takes a weak table lock and reads the schema, so its order matters once a
+        // statement locks a table or changes the schema.
         if self.has_locked_table && self.policy.unscheduled.parses && case.has_programs() {
             return Err(Halt::Retry(Retry::LockedTable));
         }
@@ -170,13 +181,15 @@ impl Runner for ServerRunner<'_> {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let case = self.case;
         let mut policy = self.serial_policy();
-        // The judge learns which values are random, or are measured durations, by comparing serial runs.
+        // Give each serial run other seeds and step durations. Comparing the runs then shows which
+        // values are random numbers or measured times.
         for number in &mut policy.seeds {
             *number = seed::in_later_check(*number, self.serial_runs);
         }
         self.serial_runs += 1;
         policy.stop_rules.step_time *= 1 + self.serial_runs as u32 % STEP_TIMES;
-        // Only a scan records the reactions of its serial runs, since it reuses every reaction at once.
+        // Only a scan records the behavior of the programs in serial runs. It replays a recording
+        // after seeing it once, so its first concurrent run can use these.
         let processes = self.test.map_or(Processes::Unrecorded, |_| plan.processes);
         self.histories.reuse = Reuse::Never;
         self.execute(policy, processes, self.interrupt, |run, watch| {
@@ -216,9 +229,11 @@ impl Runner for ServerRunner<'_> {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();
             }
             if plan.may_report(&record) {
-                // The loss of the server makes the programs fail too, which is no violation.
+                // Check that the database server is still alive. Losing it makes the programs fail
+                // too, which must not be reported as a violation.
                 run.query("SELECT 1")?;
-                // The run that refutes a fix is not shown, and these two may start the programs again.
+                // Collecting the output and the stacks may start the programs again. Skip that
+                // while a fix is tried, since those runs are never shown.
                 if policy.rewriter.is_none() {
                     record.output = run.outputs()?;
                     record.stacks = run.stacks();
@@ -262,7 +277,8 @@ impl Runner for ServerRunner<'_> {
                 self.treat(symptom);
                 self.check_time_slice()?;
             }
-            // The code that has noticed one of these has removed its cause, as by marking a table as needed.
+            // The code that has noticed one of these has removed its cause, as by marking a table
+            // as needed.
             Retry::WarmUp
             | Retry::VaryingReaction
             | Retry::ReorderedDeadlines
@@ -304,7 +320,8 @@ impl Runner for ServerRunner<'_> {
                 self.run_serial(plan)?.into_outcome()
             };
             let one = on_new_servers()?;
-            // Otherwise a time in whole seconds could be the same in both.
+            // Wait between the runs, so that a timestamp in whole seconds differs between them and
+            // is recognized as varying.
             std::thread::sleep(AGREEMENT_INTERVAL);
             let other = on_new_servers()?;
             self.watch().add_noise(&one, &other);
@@ -316,7 +333,8 @@ impl Runner for ServerRunner<'_> {
     }
 }
 
-/// Keeps the next race from getting servers whose memory is known to matter.
+/// Stops the application servers if this race has shown that state in their memory affects results,
+/// so that the next race starts with new ones.
 impl Drop for ServerRunner<'_> {
     fn drop(&mut self) {
         if self.watch.is_some() && !self.is_warm() {

@@ -1,4 +1,5 @@
-//! Collects the outcome of a run, which is the input of the judge.
+//! Collects the outcome of a run: its final rows, its external effects and the answers of its
+//! processes. These are what is compared with the serial runs.
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns the answers that a process has given so far.
+    /// Returns the answers that a process has given so far: its HTTP responses if it is a server,
+    /// or else the way in which it has exited, with its output.
     fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
         let member = &self.members[process];
         let is_server = member.server.state.is_some() || !member.server.responses.is_empty();
@@ -44,7 +46,8 @@ impl Execution<'_> {
         }
         let stdout = Arc::clone(&member.stdout);
         let exit = match member.exit.clone() {
-            // Reading the log starts a program whose reactions have come from an earlier run.
+            // Read the log only after a failure. If the program's behavior was replayed from an
+            // earlier run, reading its log has to start the program.
             Some(exit) if exit.failure().is_some() => {
                 let errors = member.errors.clone();
                 Answer::of_exit(exit.status(), &self.log(process)?, &errors)
@@ -59,13 +62,15 @@ impl Execution<'_> {
         if !is_server {
             answers.push(exit.with_output(&stdout));
         } else if exit.kind == AnswerKind::Unhandled {
-            // No response shows an error in the work that follows it.
+            // A server can fail in work that it does after responding. No response shows that, so
+            // the exit is added as a further answer.
             answers.push(exit);
         }
         Ok(answers)
     }
 
-    /// Returns the outcome so far. The processes that do not satisfy `has_run` have done nothing in it.
+    /// Returns the outcome of the run so far. A process for whose index `has_run` returns false is
+    /// listed without answers, effects or writes, as if it had not started.
     pub(super) fn outcome(
         &mut self,
         case: &Case,
@@ -86,7 +91,8 @@ impl Execution<'_> {
                 participant.answers = self.answers(process)?;
                 let member = &self.members[process];
                 for answer in &mut participant.answers {
-                    // Only a program says whether it has succeeded.
+                    // An injected fault makes any answer acceptable, except a program's claim of
+                    // success. A script makes no such claim just by reaching its end.
                     let is_success = member.is_program() && answer.kind == AnswerKind::Accepted;
                     answer.is_excused = (member.is_excused && !is_success)
                         || (member.may_fail && answer.is_failure());

@@ -14,7 +14,8 @@ use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::search::run::{Processes, Turn};
 
-/// One serial run.
+/// The record of a run in which requests are sent one after another, with the effects of each. A
+/// scan uses it to look for further races, such as one at a limit of the application.
 #[derive(Clone, Debug, Default)]
 pub struct Probe {
     /// The tables before the first request, sorted by name.
@@ -32,9 +33,10 @@ pub struct ProbedTurn {
     pub statements: Vec<Statement>,
     /// Whether the server has answered any of it with an error.
     pub has_sql_error: bool,
-    /// The command and the folded table of each committed write that has found a row, in their order.
+    /// The command and the table (in lowercase) of each committed write that has affected a row, in
+    /// the order in which they were made.
     pub writes: Vec<(Verb, String)>,
-    /// The tables after it, in the order of [`Probe::initial`].
+    /// The contents of the tables after the request, in the same order as in [`Probe::initial`].
     pub tables: Vec<Table>,
     /// The last value of each of PostgreSQL's sequences after it, by their qualified names.
     pub sequences: BTreeMap<String, i64>,
@@ -47,7 +49,7 @@ impl ProbedTurn {
     }
 }
 
-/// The facts about a table that a script needs in order to change its rows.
+/// The structure of a table, as far as it is needed to generate SQL that changes its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// Its name in SQL, with quotes.
@@ -56,7 +58,8 @@ pub struct Layout {
     pub key: BTreeSet<String>,
     /// The columns whose values the server computes from the others.
     pub computed: BTreeSet<String>,
-    /// The columns of foreign keys, each with the name of the table that it refers to, without a schema.
+    /// The columns of foreign keys, each with the name of the table that it refers to, without a
+    /// schema.
     pub references: BTreeMap<String, String>,
 }
 
@@ -106,7 +109,8 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns the writes of the transactions from this position in the log.
+    /// Returns the command and the table of each write that has affected a row, in the committed
+    /// transactions from the index `first_commit` on.
     fn writes_since(&self, first_commit: usize) -> Vec<(Verb, String)> {
         let committed = self.commits().map_or(&[][..], |log| &log.committed);
         let transactions = committed[first_commit..].iter().filter(|t| t.has_written);
@@ -134,8 +138,9 @@ impl Execution<'_> {
 }
 
 impl ServerRunner<'_> {
-    /// See [`Proxy::probe`](crate::proxy::Proxy::probe). It looks for no symptoms of memory, since it may start
-    /// from rows that no test has had.
+    /// See [`Proxy::probe`](crate::proxy::Proxy::probe). Unlike other serial runs, it does not
+    /// check for state in the memory of the application servers. The initial rows may differ from
+    /// those of any test, so a request may rightly behave differently than it did there.
     pub(crate) fn probe(&mut self, order: &[usize]) -> Result<Probe, Halt> {
         let case = self.case;
         if order.is_empty() {

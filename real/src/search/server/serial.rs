@@ -16,23 +16,29 @@ use crate::proxy::process::Phase;
 use crate::search::memory::MemoryWatch;
 use crate::search::run::{Move, SerialPlan, SerialRecord, Turn};
 
-/// The number of steps after which a script counts as endless in a run that skips waits.
+/// The number of steps after which a script counts as endless, in a serial run that is recorded for
+/// comparison with the simulator. Such a run skips sleeps, so a polling loop would otherwise spin.
 const MAX_SCRIPT_STEPS: u32 = 200;
 
-/// How long a process without real timers may be idle in a run that skips waits.
+/// How long a process without real timers may be idle, in a serial run that is recorded for
+/// comparison with the simulator. Such a run gives up early on a process that waits.
 const BRIEF_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The number of sleeps after which a process counts as waiting for a later one.
+/// In a serial run, the number of sleeps after which a process is assumed to be waiting for a
+/// process that comes later in the order, and so never to finish.
 const MAX_SLEEPS: u32 = 200;
 
-/// How long a process may be idle before it counts as waiting for a later one.
+/// In a serial run, how long a process may be idle by default before it is assumed to be waiting
+/// for a process that comes later in the order.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum duration of one turn, as a multiple of the time that a process may be idle.
+/// The maximum time that one process or request may take in a serial run, as a multiple of the time
+/// that a process may be idle.
 const TURN_TIMEOUT_FACTOR: u32 = 3;
 
 impl Execution<'_> {
-    /// Makes a serial run. `watch` is present if the processes are warm servers.
+    /// Runs the processes one after another. `watch` is present if they are application servers
+    /// that keep running between runs, and checks that they have kept no state in memory.
     pub(super) fn run_serial(
         &mut self,
         case: &Case,
@@ -164,7 +170,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Runs a turn to its end. Returns false if it waits for another process.
+    /// Runs one element of a serial order to its end: the whole process, or one HTTP request to it.
+    /// Returns false if the process does not finish, presumably because it waits for another.
     pub(crate) fn take_turn(&mut self, Turn { process, request }: &Turn) -> Result<bool, Halt> {
         let process = *process;
         let Some(title) = request else {
@@ -175,13 +182,16 @@ impl Execution<'_> {
         self.send_request(process, Arc::clone(title))?;
         self.settle()?;
         self.run_alone(process, |run| {
-            // The work that its timers start after the last response belongs to the turn.
+            // If Rowlock controls the timers, the work that they start after the server's last
+            // response counts as part of this request, so keep going.
             responses(run) > before && !(run.policy.controls_timers && run.has_responded(process))
         })
     }
 
-    /// Returns whether a server has done all that it did in a test. Fails with an explanation if it has
-    /// departed so far that a race would mean nothing.
+    /// Compares what a request has just done with what it did in its test. Returns true if they
+    /// agree. Returns false if the request has only omitted one of its writes, which makes the
+    /// search incomplete. Fails with an explanation if it got another status or committed no write
+    /// at all, since racing it would then test the wrong code.
     fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<bool, Halt> {
         const DETAIL_CHARS_MAX: usize = 200;
         let process = turn.process;

@@ -1,4 +1,5 @@
-//! Derives the footprints of the steps of programs on SQLite.
+//! Derives what each step of a program on SQLite reads and writes, which decides the orders that
+//! the search must try.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -12,8 +13,10 @@ use crate::proxy::listener::Listener;
 use crate::proxy::sqlite::FileStep;
 use crate::search::run::{Footprint, Move, Object, Pattern};
 
-/// Returns the accesses of a step. Any two writes conflict, but a whole transaction that only reads commutes
-/// with the writes to other tables. That spares the search the orders of most statements at a program's start.
+/// Returns what a step on SQLite reads and writes. A step that consists of whole transactions
+/// normally conflicts only with the writes to the tables that it uses, except that any two commits
+/// of changes conflict. The search thus need not vary the order of most of the queries that
+/// programs send at startup.
 fn footprint_of(
     FileStep {
         accesses,
@@ -26,7 +29,8 @@ fn footprint_of(
     let mut footprint = Footprint::default();
     footprint.is_global = accesses.has_locked_other_file;
     let is_write = accesses.has_written || accesses.conflicts_with_readers;
-    // Sleeps and readings concern only a program's own clock, and so commute with each other.
+    // A sleep or a reading of the time affects only the program's own virtual clock, so it counts
+    // as a read. Only synchronizing the clocks of all programs counts as a write.
     if !slept.is_zero() || accesses.has_read_clock || accesses.has_synchronized_clocks {
         footprint.add(
             Object::Clock,
@@ -67,7 +71,8 @@ pub(super) struct FileTracker {
     signature: DefaultHasher,
     /// Whether a thread was waiting for a lock before the step.
     had_waiter: bool,
-    /// Whether a property counts the processes in a critical section, which a process leaves when it ends.
+    /// Whether a property counts the processes in a critical section, which a process leaves when
+    /// it ends.
     watches_exits: bool,
 }
 
@@ -75,7 +80,8 @@ impl Listener for FileTracker {
     fn on_file_step(&mut self, _: &mut Execution<'_>, step: &FileStep) {
         let accesses = &step.accesses;
         self.footprint.merge(&footprint_of(step));
-        // Whether a page is written can depend on the time, since SQLite skips an update to the same value.
+        // Hash whether the write lock was taken, and not whether a page was written. SQLite skips
+        // an update to the same value, so the latter can depend on a timestamp.
         (accesses.has_write_locked, accesses.refusal).hash(&mut self.signature);
     }
 
@@ -95,20 +101,23 @@ impl FileTracker {
         }
     }
 
-    /// Returns the footprint and the [signature](crate::search::run::Step::signature) of a move that has ended.
+    /// Returns what the step that has just ended has read and written, and a [hash of its
+    /// results](crate::search::run::Step::signature). It also resets the tracker for the next step.
     pub(super) fn take_step(
         &mut self,
         run: &Execution<'_>,
         (process, chosen): (usize, Move),
     ) -> (Footprint, u64) {
         let mut footprint = std::mem::take(&mut self.footprint);
-        // Any step can unblock a waiting thread. For example, a commit waits for the last reader to finish.
+        // Any step can unblock a waiting thread. For example, a commit waits for the last reader to
+        // finish.
         let has_waiter = run
             .file
             .iter()
             .any(|file| file.scheduled.scheduler().has_waiter());
         let had_waiter = std::mem::replace(&mut self.had_waiter, has_waiter);
-        // A process that crashes has no instance anymore, and may have held the lock of another file.
+        // After a fault, check every process. One that has crashed can no longer be inspected, and
+        // may have held a lock on another file that the remaining ones use.
         let mut instances = run.members.iter().enumerate().filter_map(|(at, member)| {
             member
                 .instance()

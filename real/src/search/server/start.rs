@@ -17,14 +17,17 @@ use crate::proxy::restore::{SavedRows, insert_rows};
 use crate::search::run::Reach;
 
 impl Database {
-    /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
+    /// Calls `work` with the database in the mode for a search. In that mode, the catalog is read
+    /// once into an [`Analysis`], and [`restore`](Self::restore) resets only the tables that a run
+    /// has written.
     pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
         self.restores_tables.set(true);
         self.needs_analysis = self.dbms.file().is_none();
         let result = work(self);
         self.restores_tables.set(false);
         self.needs_analysis = false;
-        // With other rows, the same tables and catalog serve the next search.
+        // In a scan, the next search may only load other rows into the same tables, so the sessions
+        // and the catalog are kept.
         if self.rows.take().is_none() {
             self.close_sessions();
             self.catalog_facts = None;
@@ -64,7 +67,8 @@ impl Database {
         }
     }
 
-    /// Returns the catalog of the current search, unless no steps are known to commute.
+    /// Returns the catalog information of the current search. It is `None` if the accesses of
+    /// statements cannot be determined, in which case all steps are assumed to conflict.
     pub(super) fn analysis(&self) -> Option<Arc<Analysis>> {
         self.catalog_facts.clone()?.downcast().ok()
     }
@@ -74,8 +78,8 @@ impl Database {
         Some(self.analysis()?.reach(sql))
     }
 
-    /// Restores the initial state, and passes a new run to `work`. Its processes have yet to be started,
-    /// unless the policy starts them beforehand.
+    /// Restores the initial state, and passes a new run to `work`. Its processes have yet to be
+    /// started, unless the policy starts them beforehand.
     pub(super) fn execute<T>(
         &mut self,
         case: &Case,
@@ -92,7 +96,8 @@ impl Database {
         run.listeners.attach(rows.clone());
         let result = run.prepare(case).and_then(|()| work(&mut run));
         *histories = std::mem::take(&mut run.histories);
-        // A wrong file or a missing table may be the cause of any other result.
+        // Check these first. A wrong SQLite file or a table that was left empty may have caused any
+        // other result, including an error.
         if let Some(file) = &run.file {
             file.check_file(run.policy.is_serial)?;
         }
@@ -109,7 +114,9 @@ fn unloadable(error: DbError) -> Halt {
 
 impl Execution<'_> {
     fn prepare(&mut self, case: &Case) -> Result<(), Halt> {
-        // If the run stops before it is tracked, nothing is known about the tables that it has written.
+        // Take the saved rows out of the database until the tracker is attached. If the run stops
+        // earlier, the tables that it has written are unknown, and dropping the saved rows forces a
+        // full reset.
         let mut saved = self.database.saved.take();
         if self.policy.startup != Startup::InRun {
             self.start_servers(case, &mut saved)?;
@@ -134,9 +141,10 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Starts the servers one after another, and forgets their work until they listen. The
-    /// initial rows already include its effects, so they are restored. The same goes for the work of the
-    /// timers that fire before the run.
+    /// Starts the application servers one after another, and removes their startup work from the
+    /// record of the run. The initial rows were recorded after a startup and already include its
+    /// effects, so the tables that the servers have written are restored. The same applies to the
+    /// work of timers that fire before the run.
     fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {
         self.holds_requests = true;
         self.start_serial_run(case)?;

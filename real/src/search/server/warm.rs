@@ -1,7 +1,9 @@
-//! Prepares [warm servers](crate::proxy::warm) for a run, and shows their runs to a [`MemoryWatch`].
+//! Prepares [application servers that keep running between runs](crate::proxy::warm) for a run, and
+//! passes their runs to a [`MemoryWatch`], which looks for state in their memory.
 //!
-//! An instance that keeps its sessions in memory, or signs them with a secret of its own, has to log in.
-//! It gets the recorded requests for that one by one, each from the rows that it had in its test.
+//! A server that keeps its sessions in memory, or signs them with a secret of its own, does not
+//! accept the recorded session cookie. Rowlock then logs in to it by sending the recorded login
+//! requests one by one, each with the database rows that the request had in its test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +25,9 @@ use crate::search::options::RecordedRequest;
 use crate::search::run::{Processes, Runner, Turn, optional};
 
 impl<'a> ServerRunner<'a> {
-    /// Gets the instances of a server command ready for a run, and returns how they start in it.
+    /// Prepares the application servers for a run: restarts them if this race needs new ones for
+    /// every run, and sends them any login requests that they have not had. Returns whether the run
+    /// must start its servers or use those that are kept running.
     pub(super) fn prepare_servers(&mut self, processes: Processes) -> Result<Startup, Halt> {
         let Some(watch) = &self.watch else {
             return Ok(self.policy.startup);
@@ -35,12 +39,15 @@ impl<'a> ServerRunner<'a> {
         let logins = BTreeMap::from_iter(logins.map(|login| (login.number, login)));
         if !watch.is_warm() {
             self.restart(processes);
-            // Instances that log in are kept, because each login is a run of its own.
+            // Each login request is a run of its own, so servers that need a login must be kept
+            // running until the actual run.
             if logins.is_empty() {
                 return Ok(Startup::Beforehand);
             }
         }
-        // Any other value, such as the key of a new row, must stay as the rows have it.
+        // Replace only the issued values that some request sends in a header, such as a session
+        // cookie. Any other value, such as the key of a new row, must keep matching the recorded
+        // rows.
         let is_carried = |old: &&Credential| {
             let raced = recordings.iter().map(|each| &each.recorded);
             let mut all = logins.values().copied().chain(raced);
@@ -70,7 +77,9 @@ impl<'a> ServerRunner<'a> {
         Ok(Startup::Kept { is_exchanged })
     }
 
-    /// Sends a request to the instance in one seat, from the rows of its test, and passes the run to `examine`.
+    /// Sends one recorded request to one of the two application servers, whose index is `seat`. The
+    /// database starts with the rows that the request had in its test. Returns the result of
+    /// calling `examine` on the finished run.
     fn send_alone<T>(
         &mut self,
         recorded: &RecordedRequest,
@@ -104,12 +113,14 @@ impl<'a> ServerRunner<'a> {
         })
     }
 
-    /// Returns the watch of processes that are known to be instances of a server command.
+    /// Returns the watch that looks for state in the servers' memory. Panics unless the processes
+    /// are application servers that a scan starts with a command.
     pub(super) fn watch(&mut self) -> &mut MemoryWatch<'a> {
         self.watch.as_mut().expect("warm servers have a watch")
     }
 
-    /// Returns whether a request behaves as in its test if it starts from the rows that it had there.
+    /// Returns whether a request behaves as in its test if it starts from the rows that it had
+    /// there.
     fn is_reproducible(&mut self, process: usize) -> Result<bool, Halt> {
         let recording = &self.watch().recordings[process];
         self.prepare_servers(Processes::Usual)?;
@@ -125,7 +136,10 @@ impl<'a> ServerRunner<'a> {
         )
     }
 
-    /// Changes the servers so that the next attempt at the race may not have this symptom.
+    /// Responds to a sign of state in the servers' memory before the race is attempted again, by
+    /// logging in again or by replacing the servers. If a request has misbehaved on other rows than
+    /// those of its test, it is first sent with its own rows. If it works there, memory is not the
+    /// cause, and the servers are left as they are.
     pub(super) fn treat(&mut self, symptom: MemorySymptom) {
         if let MemorySymptom::Departure {
             process,
@@ -138,7 +152,8 @@ impl<'a> ServerRunner<'a> {
                     self.watch().excused.insert(process);
                     return;
                 }
-                // A table was missing, and will be there when the symptom has occurred again.
+                // The request needed a table that was left empty. It is loaded from now on, so this
+                // check can succeed when the symptom occurs again.
                 Err(_) => return,
                 Ok(_) => {}
             }
@@ -154,7 +169,9 @@ impl<'a> ServerRunner<'a> {
         }
     }
 
-    /// Returns a difference between two runs of one serial order that nothing but memory is known to explain.
+    /// Returns a difference between two runs of the same serial order that suggests state in the
+    /// servers' memory. Differences that newly started servers have too do not count. Neither do
+    /// differing keys if some sequences are not reset between runs.
     pub(super) fn symptom(&mut self, first: &Run, later: &Run) -> Option<MemorySymptom> {
         let mut symptoms = self.watch().symptoms(first, later);
         if !symptoms.is_empty() {
@@ -170,8 +187,10 @@ impl Execution<'_> {
         watch.has_read_as_recorded(&|sql| self.database.reach(sql), &self.events, process)
     }
 
-    /// Fails if the turn at `position` has departed from its test, unless that is known to have another cause
-    /// than memory. `has_same_result` is whether its status and its writes are those of the test.
+    /// Checks the request at `position` of a serial order against its test. Fails if it has had
+    /// another result or has skipped a read, which may be due to state in the server's memory,
+    /// unless another cause is already known. `has_same_result` is whether its status and its
+    /// writes are those of the test.
     pub(super) fn watch_turn(
         &self,
         watch: &mut MemoryWatch<'_>,
@@ -205,7 +224,9 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Notes that the servers of this run may remember it, so a later departure may not be the request's fault.
+    /// Records that the application servers of this run have handled requests, and so may have
+    /// state in memory. If a request later behaves differently than in its test, that state may be
+    /// the cause.
     pub(super) fn mark_servers_as_used(&self) {
         let mut servers = self.database.servers.borrow_mut();
         for seat in &mut servers.pair(self.policy.logs_stacks).seats {
@@ -214,7 +235,9 @@ impl Execution<'_> {
     }
 }
 
-/// Returns the columns of all keys if some sequences are not rewound between runs.
+/// Returns all primary and foreign key columns if some sequences are not reset between runs, and
+/// otherwise nothing. That is the case if the application takes blocks of keys from them, as
+/// Hibernate does. The keys then differ from run to run without being a sign of a cache.
 fn pooled_keys(database: &Database) -> Vec<Column> {
     if !database.servers.borrow().has_pooled_sequences() {
         return Vec::new();

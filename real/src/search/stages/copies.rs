@@ -1,10 +1,11 @@
 //! Decides which copies of a program are interchangeable, so that only one of them has to go first.
 //!
-//! Copies run the same code, but they can send different values, such as their process IDs or the times at
-//! which they have started. A stated property can depend on which copy has sent which value. In a case with
-//! such a property, copies are therefore interchangeable only while each of their statements has been sent,
-//! with the same arguments, by more than one of them. The judge disregards generated values, so a case
-//! without a stated property does not pay for the additional runs.
+//! Copies run the same code, but they can send different values, such as their process IDs or the
+//! times at which they have started. A property that the user has stated can depend on which copy
+//! has sent which value. In a case with such a property, copies are therefore interchangeable only
+//! while each of their statements has been sent, with the same arguments, by more than one of them.
+//! The comparison with the serial runs ignores generated values, so a case without a stated
+//! property does not need the additional runs.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -19,7 +20,8 @@ pub(super) struct Copies {
     /// The group of each process.
     groups: Vec<usize>,
     compares_statements: bool,
-    /// The processes of a group that have sent a statement in any run.
+    /// Maps a group and a statement, with its arguments, to the processes of that group that have
+    /// sent the statement in any run.
     senders: HashMap<(usize, Statement), BTreeSet<usize>>,
     /// For each group, the number of statements that only one of its processes has sent.
     unshared_counts: Vec<usize>,
@@ -31,7 +33,8 @@ impl Copies {
             let process = &case.processes[at];
             (&process.group, case.may_crash(process))
         };
-        // On SQLite, the arguments of statements are not visible, so each process is a group of its own.
+        // On SQLite, the arguments of statements are not visible, so each process is a group of its
+        // own.
         let is_grouped = !case.has_programs_on_sqlite();
         let first = |at: usize| (0..at).find(|other| is_grouped && class(*other) == class(at));
         let count = case.processes.len();
@@ -43,7 +46,7 @@ impl Copies {
         }
     }
 
-    /// Records who has sent the statements of a run.
+    /// Records which process has sent each statement of a run.
     pub(super) fn add_run(&mut self, run: &RunRecord) {
         if !self.compares_statements {
             return;
@@ -80,7 +83,8 @@ impl Copies {
             > 1
     }
 
-    /// Returns whether one of two processes can stand for the other, according to the runs so far.
+    /// Returns whether two processes run the same program and, in the runs so far, have behaved
+    /// alike. The search then skips the orders that only exchange the two.
     pub(super) fn are_interchangeable(&self, first: usize, second: usize) -> bool {
         let group = self.groups[first];
         group == self.groups[second] && self.unshared_counts[group] == 0

@@ -1,4 +1,5 @@
-//! Turns the record of a run and its judgment into counterexamples.
+//! Turns the record of a run, and the result of comparing it with the serial runs, into
+//! counterexamples.
 
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::observed::WindowStart;
@@ -16,16 +17,23 @@ use crate::search::run::{Breach, Order, RunRecord};
 pub(super) struct Counterexample {
     /// The violation of that run. Its cause is derived only when the order is reproduced.
     pub(super) violation: Violation,
-    /// `None` if the violation has no finding.
+    /// The finding of the violation, and whether a process had an unhandled error. It is `None` if
+    /// the violation has no finding, like that of a property that the user has stated.
     pub(super) symptoms: Option<Symptoms>,
     pub(super) order: Order,
-    /// The start of the race window for which it stands, if any. Its steps are indexes into `order`.
+    /// The statement at which the race begins, if this counterexample was chosen to show one
+    /// located race. The step numbers in it are indexes into `order`.
     pub(super) window_start: Option<WindowStart>,
-    /// See [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
+    /// Whether this race begins at a write while an earlier race of the same process is still in
+    /// progress, so that it may be only a later part of that race. See
+    /// [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
     pub(super) is_later_stage: bool,
-    /// Whether recorded reactions have stood in for a program.
+    /// Whether the proxy has replayed the recorded behavior of some program in that run, instead of
+    /// running the program.
     pub(super) has_reused: bool,
-    /// Whether it is the lockstep, and how often a statement waits. Both make it harder to read.
+    /// How hard the order is to read: whether the processes alternate after every statement, and
+    /// how many times a statement waits for a lock. Of two counterexamples with the same finding,
+    /// the one with the lower value is preferred.
     pub(super) complexity: (bool, u64),
 }
 
@@ -35,7 +43,8 @@ pub(crate) fn is_judged(violation: &Violation) -> bool {
         || (violation.property == Property::Failed && violation.finding.is_some())
 }
 
-/// Returns the breach that the judge has found.
+/// Converts a difference from the serial runs into a violated property. That is `no race`, unless
+/// the difference is the failure of a process, which is reported as `failed`.
 pub(crate) fn breach_of(judgment: &Judgment, case: &Case) -> Breach {
     let kind = judgment.finding.kind;
     let mut breach = Breach {
@@ -52,7 +61,8 @@ pub(crate) fn breach_of(judgment: &Judgment, case: &Case) -> Breach {
 }
 
 impl Counterexample {
-    /// Returns one for each breach of a run, followed by one for its judgment.
+    /// Returns a counterexample for each violation that was detected during the run, followed by
+    /// one for `judgment`, the difference from the serial runs, if there is one.
     pub(super) fn all(case: &Case, run: &RunRecord, judgment: Option<&Judgment>) -> Vec<Self> {
         let has_failed = judgment.is_some_and(|judgment| judgment.failed.is_some());
         let counterexample = |breach: Breach| {
@@ -108,7 +118,9 @@ impl Counterexample {
         repeated.finding.as_ref().map(|finding| finding.kind) <= self.kind()
     }
 
-    /// Returns whether there is no reason to report `other` beside it.
+    /// Returns whether this counterexample makes `other` redundant, so that `other` need not be
+    /// reported too. For example, both races begin at the same statement, and this one is at least
+    /// as severe.
     pub(super) fn supersedes(&self, other: &Counterexample) -> bool {
         let (Some(ours), Some(theirs)) = (self.finding(), other.finding()) else {
             return false;

@@ -1,4 +1,5 @@
-//! Decides which counterexamples of a search are worth reproducing, and which of those are reported.
+//! Decides which counterexamples of a search are worth reproducing, and which of those are
+//! reported.
 
 use rowlock_model::finding::Finding;
 use rowlock_model::verdict::Violation;
@@ -10,15 +11,19 @@ use crate::search::run::Order;
 /// The violations after which a search has continued.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// The counterexamples that have been selected for reproduction. None of them supersedes a later one.
+    /// The counterexamples that have been chosen to be run again. A counterexample is removed when
+    /// a later one [makes it redundant](Counterexample::supersedes).
     selected: Vec<Counterexample>,
-    /// Those to report, each with the violation of the run that has reproduced it.
+    /// The counterexamples to report, each with the violation of the run that has reproduced it.
     reproduced: Vec<(Counterexample, Violation)>,
     /// Whether the order of a counterexample has had a milder outcome when it was repeated.
     pub(super) has_unreproduced: bool,
 }
 
-/// Returns whether the race windows among some counterexamples leave nothing of a finding to report.
+/// Returns whether `finding` is fully accounted for by the races that have already been located, so
+/// that it need not be reported separately. The located races are the counterexamples in `known`
+/// that have a `window_start`. For example, lost updates of both `x` and `y` in one run are
+/// accounted for by one located race on each.
 pub(super) fn windows_explain<'a>(
     known: impl IntoIterator<Item = &'a Counterexample>,
     finding: Option<&Finding>,
@@ -55,13 +60,16 @@ impl Findings {
         self.selected.push(found.clone());
     }
 
-    /// Adds a counterexample with the violation of its second run, unless the report is better without it.
+    /// Adds a counterexample to the report, with the violation of the run that has reproduced it.
+    /// It is dropped if it only repeats a race that is reported already. Earlier entries that it
+    /// makes redundant are removed.
     pub(super) fn add(&mut self, new: Counterexample, violation: Violation) {
         let all = &mut self.reproduced;
         if new.is_later_stage && !violation.has_cause() && !all.is_empty() {
             return;
         }
-        // A more readable order replaces one that blames no statement.
+        // An entry without a known check and act is replaced by a counterexample that shows the
+        // same finding more clearly.
         all.retain(|(known, found)| !found.blame.is_empty() || !new.supersedes(known));
         let is_preferred = |(known, found): &(Counterexample, Violation)| {
             let is_less_exact = known.window_start.is_none() && new.window_start.is_some();
@@ -72,7 +80,8 @@ impl Findings {
         }
         all.retain(|(_, found)| !violation.supersedes(found));
         all.push((new, violation));
-        // The order in which a finding first occurred gives way to the windows that explain it.
+        // Drop the order in which a finding first occurred once the located races with a known
+        // cause account for all of that finding.
         let located = all.iter().filter(|(_, found)| found.has_cause());
         let located = Vec::from_iter(located.map(|(known, _)| known.clone()));
         all.retain(|(known, _)| {
@@ -80,7 +89,9 @@ impl Findings {
         });
     }
 
-    /// Returns a violation that blames a statement and can replace `violation`, which blames none.
+    /// Returns a reported violation whose cause is known, to be shown instead of `violation`, whose
+    /// cause is not. There is one only if the races that have been located account for the whole
+    /// finding of `violation`.
     pub(super) fn replacement_for(&self, violation: &Violation) -> Option<&Violation> {
         let mut all = self.violations();
         let located = all.find(|found| !found.is_for_review() && !found.blame.is_empty());

@@ -1,7 +1,7 @@
 //! Stage 5: decides whether a change removes a finding.
 //!
-//! The runner applies the change to the statements, so this is an ordinary search. It ends at the first
-//! counterexample, which needs neither to be reproduced nor to be located.
+//! The runner applies the change to the statements, so this is an ordinary search. It ends at the
+//! first counterexample, which needs neither to be reproduced nor to be located.
 
 use rowlock_model::finding::Finding;
 use rowlock_model::verdict::Verdict;
@@ -14,11 +14,13 @@ use super::serial::SerialRuns;
 use crate::halt::{Discarded, Halt};
 use crate::search::run::{Order, Prefix, Runner, retry};
 
-/// Searches a changed case. The `tolerated` findings may remain, with those that they cover. Any other
-/// becomes the verdict, even if it is for review.
+/// Searches a case with a candidate fix, which the runner applies. The `tolerated` findings may
+/// remain, and so may those that one of them covers (the same kind, on some of its tables and
+/// columns). Any other finding becomes the verdict, even one that is only for review.
 ///
-/// `original` has the serial runs of the unchanged case, and the order of the finding to remove. That one
-/// order refutes most changes, so it is run first, before the change gets serial runs of its own.
+/// `original` has the serial runs of the case without the fix, and the order that led to the
+/// finding. Most fixes that do not work fail in that order, so it is run first, before time is
+/// spent on serial runs with the fix.
 pub(crate) fn try_fix(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
@@ -38,8 +40,9 @@ pub(crate) fn try_fix(
         }
         Ok::<_, Halt>(None)
     };
-    // The original serial runs can only refute a change. If they were made a minute ago, for example, the
-    // judge lets timestamps differ by a minute.
+    // The original serial runs can reject a fix, but are not enough to accept it, because comparing
+    // with old runs is too lenient. If they were made a minute ago, for example, timestamps may
+    // differ by a minute.
     if let Some((serial, order)) = original {
         let mut serial = serial.clone();
         let refuted = retry(runner, Discarded::Everything, |runner| {
@@ -53,7 +56,8 @@ pub(crate) fn try_fix(
     }
     results.run_serial_then(runner, |runner, StageResults { serial, search, .. }| {
         serial.perturb(runner, options.case)?;
-        // The search may not reach that order by itself: the lockstep exceeds a bound on preemptions.
+        // Run the order of the finding explicitly, since the search may not reach it. For example,
+        // an order that alternates after every statement exceeds a bound on preemptions.
         if let Some((_, order)) = original {
             let found = search.run(runner, serial, Prefix::BeforeRewriting(order))?;
             if let Some(verdict) = refute(runner, serial, found)? {

@@ -1,8 +1,11 @@
-//! Stage 4: finds the statement at which each race begins, by pausing a process after one statement at a time.
+//! Stage 4: finds the statement at which each race begins, by pausing a process after one statement
+//! at a time.
 //!
-//! The order in which a finding first occurs may contain several races, and stale reads that do no harm.
-//! This stage returns one order for each [race window](super::pauses) instead. When that order is
-//! [reproduced](super::reproduce), the call stack at the start of its window gives the source line.
+//! The order in which a finding first occurs may contain several races, and stale reads that do no
+//! harm. This stage returns one order for each [race window](super::pauses) instead. A race window
+//! is the stretch of statements, typically from a check to the write that relies on it, in which
+//! pausing a process leads to the violation. When that order is [reproduced](super::reproduce), the
+//! call stack at the start of the window gives the source line.
 
 use rowlock_model::finding::Finding;
 use rowlock_oracle::windows::Symptoms;
@@ -16,15 +19,19 @@ use crate::search::run::{Prefix, Runner};
 
 /// The result of [`locate`].
 pub(super) struct Located {
-    /// The best counterexample of each race window, followed by those of all pauses. The windows are missing
-    /// if a limit, or a violation without a finding, has stopped the pauses.
+    /// The clearest counterexample of each race window (a stretch of statements in which a pause
+    /// leads to a violation), followed by the counterexamples of all runs that this stage has made.
+    /// The former are missing if the stage has ended early, either at a limit or at a violation
+    /// without a finding, such as that of a stated property.
     pub(super) counterexamples: Vec<Counterexample>,
-    /// The description of that limit.
+    /// The description of the limit that has ended the stage early, if any.
     pub(super) limit: Option<String>,
 }
 
-/// Runs the pauses that `search` has not had yet. It pauses after writes too if the pauses after reads do
-/// not explain all `unexplained` findings.
+/// Finds where each race begins. Each run pauses one process after one of its statements while the
+/// others run, and pauses that `search` has already tried are not repeated. The pauses after reads
+/// come first. If those do not account for all the `unexplained` findings, the pauses after writes
+/// are tried too.
 pub(super) fn locate(
     runner: &mut dyn Runner,
     serial: &mut SerialRuns,

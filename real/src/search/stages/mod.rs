@@ -1,14 +1,16 @@
-//! The decisions of a search. They see runs only as the records of a [`Runner`], so their tests need no server.
+//! The five stages of a search, which make all its decisions. They see runs only as the records
+//! that a [`Runner`] returns, so their tests need no server.
 //!
 //! | Stage | Function | Result |
 //! | --- | --- | --- |
-//! | 1 | [`run_serial_orders`] | The outcomes that are correct |
-//! | 2 | [`search::Search::next_counterexamples`] | An order with another outcome, or with a breach |
-//! | 3 | [`reproduce()`] | Its violation in a second run, with call stacks and a cause |
-//! | 4 | [`locate()`] | One order for each race, which is reproduced in turn |
-//! | 5 | [`try_fix`] | The verdict on a changed case |
+//! | 1 | [`run_serial_orders`] | The correct outcomes: those of the processes run one after another |
+//! | 2 | [`search::Search::next_counterexamples`] | An order with any other outcome, or one that violates a property |
+//! | 3 | [`reproduce()`] | The same violation in a second run, with call stacks and a cause |
+//! | 4 | [`locate()`] | One order for each separate race, which stage 3 then reproduces |
+//! | 5 | [`try_fix`] | The verdict with a candidate fix applied |
 //!
-//! [`find_violations`] calls the first four. The caller then derives a change from each cause, and tries it.
+//! [`find_violations`] calls the first four. Its caller then derives candidate fixes from each
+//! cause, and tries them.
 
 mod copies;
 mod counterexample;
@@ -41,9 +43,12 @@ pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_order
 use super::run::{Processes, Runner, optional};
 use crate::halt::Halt;
 
-/// Searches a case. Returns its verdict apart from the findings, which are left in `results`.
+/// Searches a case. The findings after which the search has continued are stored in `results`. The
+/// returned verdict does not include them: it is the violation that has ended the search, or else
+/// the verdict on all other runs.
 ///
-/// A panic is passed on only if nothing has been found. Otherwise it ends the search, and a note reports it.
+/// A panic is passed on only if nothing has been found. Otherwise it ends the search, and a note
+/// reports it.
 pub(super) fn find_violations(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
@@ -58,7 +63,9 @@ pub(super) fn find_violations(
 fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result<Verdict, Halt> {
     let options = results.options;
     results.run_serial_then(runner, |runner, results| {
-        // Most races of a scan never differ from their serial runs, and so can do without this run.
+        // The perturbed run is an extra serial run that shows which values are generated. A scan
+        // postpones it until a concurrent run differs from the serial ones, which in most races
+        // never happens.
         if options.test.is_none() {
             results.serial.perturb(runner, options.case)?;
         }
@@ -75,16 +82,19 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
                 return explain_last(runner, results, last).map(Verdict::from);
             }
         }
-        // Each warm server gets the request of the other. Otherwise the state that only the second request
-        // leaves in memory might never show.
+        // If the application servers keep running, check once more that they have kept no state.
+        // Each gets the request that the other has had so far. Otherwise the state that only the
+        // second request leaves in memory might never affect a run.
         results.serial.run_control(runner, Processes::Exchanged)?;
         Ok(results.search.verdict())
     })
 }
 
-/// Reproduces the counterexamples that are new, and adds them to the findings. Returns whether any was new.
+/// Reproduces those counterexamples in `all` that show something new, and adds them to the
+/// findings. Returns whether any was new.
 ///
-/// A counterexample is added before it is located, so that no limit can lose it.
+/// The caller does this before it looks for the statement at which each race begins. That takes
+/// further runs, and the finding must not be lost if a limit stops them.
 fn add_findings(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
@@ -111,8 +121,10 @@ fn add_findings(
     Ok(has_new)
 }
 
-/// Adds a finding for each race window. `last` is the violation that ends the search, if it has no blame.
-/// Returns a counterexample without a finding, such as that of a stated property, if a pause has one.
+/// Pauses the processes after one statement at a time to find where each race begins, and adds a
+/// finding for each race. `last` is the violation that ends the search, if the statements that
+/// cause it are not known yet. If one of these runs has a violation without a finding, such as that
+/// of a property that the user has stated, its counterexample is returned.
 fn locate_findings(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
@@ -128,14 +140,17 @@ fn locate_findings(
     located.limit.map(Halt::Limit).map_or(Ok(stated), Err)
 }
 
-/// Explains the counterexample at which the search stops. Its violation stands even if that fails.
+/// Runs further orders to find the cause of the counterexample at which the search stops, and
+/// returns the violation to report. If those runs fail, the original violation is returned without
+/// a cause.
 fn explain_last(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
     last: Counterexample,
 ) -> Result<Violation, Halt> {
     results.unexplained = Some(last.violation.clone());
-    // The violation would have no cause if the time limit stopped this run.
+    // Ignore the time limit and stop only for Ctrl-C. Otherwise the violation could be reported
+    // without a cause.
     let is_interrupted = results.options.limits.is_interrupted;
     let interrupt = || {
         if is_interrupted() {
@@ -145,7 +160,9 @@ fn explain_last(
         }
     };
     let mut options = *results.options;
-    // The limit does stop the control runs of warm servers, which must not pass for a symptom of memory.
+    // Application servers that keep running need control runs, which always obey the time limit.
+    // The limit must then apply here too. Otherwise a control run that it has stopped would be
+    // mistaken for a sign of state in the servers' memory.
     if !runner.is_warm() {
         options.interrupt = &interrupt;
     }

@@ -1,8 +1,10 @@
-//! Derives the [race windows](rowlock_oracle::windows) of a case from the runs in which one process is paused.
+//! Derives the [race windows](rowlock_oracle::windows) of a case from the runs in which one process
+//! is paused. A race window is the stretch of statements, typically from a check to the write that
+//! relies on it, in which pausing a process leads to a violation.
 //!
-//! A *paused run* is any run in which the first process is paused once, and the others then run without a
-//! preemption. The windows are known once there is such a run after each statement that can go stale, and
-//! before each that seems to start a window.
+//! A *paused run* is any run in which the first process is paused once, and the others then run
+//! without a preemption. The windows are known once there is such a run after each statement whose
+//! result can go stale, and just before each statement that seems to start a window.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,11 +17,13 @@ use super::counterexample::Counterexample;
 use crate::search::options::SearchOptions;
 use crate::search::run::{Move, Order, Path, Reach, RunRecord, Runner, Step};
 
-/// The attributes of a step that decide whether a pause before or after it is worth a run.
+/// The attributes of a step that decide whether to try a run that pauses its process before or
+/// after that step.
 #[derive(Debug)]
 struct StepSummary {
     choice: Move,
-    /// It is `None` if the move sends no SQL, or nothing is known about that.
+    /// The tables that the statement of the step can access. It is `None` if the step sends no SQL,
+    /// or if the catalog of the database is not available.
     reach: Option<Reach>,
     may_be_check: bool,
     is_write: bool,
@@ -27,10 +31,11 @@ struct StepSummary {
     uses_only_cache: bool,
 }
 
-/// A place at which a pause can have another result than the one before it.
+/// A point at which it is useful to pause a process: after a step that reads shared data or commits
+/// a write. A pause after any other step has the same result as a pause at the previous such point.
 #[derive(Clone, Copy, Debug)]
 struct Position {
-    /// The index of the move that it follows.
+    /// The index, among the steps of the process, of the step after which it is paused.
     after: usize,
     follows_check: bool,
 }
@@ -39,22 +44,26 @@ struct Position {
 #[derive(Debug)]
 struct PausedRun {
     counterexample: Option<Counterexample>,
-    /// The statements of that process.
+    /// The SQL that the paused process has sent in the whole run.
     sent: Vec<Arc<str>>,
-    /// Whether it has written after its pause.
+    /// Whether the paused process has written to a table, other than the cache, after it resumed.
     has_written: bool,
 }
 
-/// The runs of the processes of one group, and the statements after which they can be paused.
+/// What is known about pausing a process of one group of identical processes: its steps, and the
+/// results of the runs that have paused it so far.
 #[derive(Debug, Default)]
 struct Group {
-    /// A process of the group with its first move, and the first move of another process.
+    /// The first move of a process of this group, and the first move of some other process, each
+    /// with the index of its process. The orders with a pause are built from them.
     starts: Option<[(usize, Move); 2]>,
-    /// The steps of a process of the group that runs before all others.
+    /// The steps that a process of this group makes if it runs to its end before any other process
+    /// starts.
     solo: Option<Vec<StepSummary>>,
     /// The statements of a process of the group in a serial run in which it comes last.
     sent_if_last: Option<Vec<Arc<str>>>,
-    /// Each pause that has been run, by the number of moves before it.
+    /// The result of each run in which a process of this group was paused, by the number of steps
+    /// that it had made before the pause.
     runs: BTreeMap<usize, PausedRun>,
 }
 
@@ -62,9 +71,11 @@ struct Group {
 #[derive(Debug, Default)]
 pub(super) struct PausedRuns {
     groups: BTreeMap<Arc<str>, Group>,
-    /// The tables that a process has written when it went first, or in a run with a finding.
+    /// The tables that are known to be written: by a process that ran before all others, or by any
+    /// process in a run with a violation. Only a read of one of these tables can go stale.
     written: BTreeSet<Arc<str>>,
-    /// The orders that have been asked for. A program need not follow them.
+    /// The orders that `next_order` has returned. A run may deviate from its order and leave the
+    /// pause untried, so this list keeps the same order from being returned forever.
     requested: Vec<Order>,
 }
 
@@ -101,7 +112,9 @@ impl Group {
         positions
     }
 
-    /// Returns each position with the result of a pause there, or before the next one, if that is known.
+    /// Returns each point at which the process can usefully be paused, with the run that has paused
+    /// it there, or `None` if there has been none. A pause anywhere between that point and the next
+    /// one is equivalent, and also counts.
     fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<&PausedRun>)> {
         let positions = self.positions(written);
         let result = |(at, position): (usize, &Position)| {
@@ -115,8 +128,10 @@ impl Group {
         positions.iter().enumerate().map(result).collect()
     }
 
-    /// Returns the orders that remain to be run, as far as the results so far tell. Unless
-    /// `tries_writes`, a pause after a write is needed only to find the start of a window.
+    /// Returns the beginnings of the orders that still have to be run to find where the races of
+    /// this group begin. Each runs one process up to a pause, and then switches to another. Every
+    /// pause after a read is needed. A pause after a write is needed if `tries_writes` is set, or
+    /// if the next pause has a violation and this one must show whether the race begins earlier.
     fn missing_orders(&self, written: &BTreeSet<Arc<str>>, tries_writes: bool) -> Vec<Order> {
         let Some([(process, first), other]) = self.starts else {
             return Vec::new();
@@ -201,9 +216,10 @@ impl PausedRuns {
 
     /// Returns whether a process checks and acts, and then checks and acts again.
     ///
-    /// One pause cannot always expose the race of such a process. Suppose that it tests and sets a flag, and then
-    /// inserts a row unless that exists. If it is paused before it sets the flag, its second check finds the other
-    /// process's row. If it is paused later, the flag keeps the other process out.
+    /// One pause cannot always expose the race of such a process. Suppose that it tests and sets a
+    /// flag, and then inserts a row unless that row exists. If it is paused before it sets the
+    /// flag, its second check finds the other process's row. If it is paused later, the flag keeps
+    /// the other process out.
     pub(super) fn has_second_check(&self) -> bool {
         let mut solos = self.groups.values().flat_map(|group| &group.solo);
         solos.any(|solo| {
@@ -215,8 +231,9 @@ impl PausedRuns {
         })
     }
 
-    /// Returns the prefix of the next pause to run, or `None` if the windows are known. With `tries_writes`,
-    /// there is a pause after each write too.
+    /// Returns the beginning of the next order to run, which pauses one process at a point that has
+    /// not been tried. Returns `None` if no more runs are needed to find where each race begins.
+    /// With `tries_writes`, processes are paused after each write as well as after each read.
     pub(super) fn next_order(&mut self, tries_writes: bool) -> Option<Order> {
         let groups = self.groups.values();
         let mut missing =
@@ -226,7 +243,9 @@ impl PausedRuns {
         Some(order)
     }
 
-    /// Returns the clearest counterexample of each race window, with the start of that window.
+    /// Returns the clearest counterexample of each race window, with the start of that window. A
+    /// race window is a stretch of consecutive statements after each of which a pause leads to the
+    /// same violation.
     pub(super) fn windows(&self) -> Vec<Counterexample> {
         let mut found = Vec::new();
         for group in self.groups.values() {
@@ -261,18 +280,21 @@ impl PausedRuns {
     }
 }
 
-/// Takes the symptoms of successive pauses, each with whether the paused process has written. Among the leading
-/// pauses with equal symptoms, returns the index of the first with a write, or else 0.
+/// Chooses which of several successive pauses of a process to show in the report. Each element has
+/// the symptoms of the run with that pause, and whether the process wrote after it resumed. Among
+/// the leading elements whose symptoms equal those of the first, this returns the index of the
+/// first with a write, or else 0.
 ///
-/// After an early pause, a second query may catch the change and stop the process before its act. A later
-/// pause shows the same race with the write that does the harm.
+/// After an early pause, a second query may notice the other process's change and stop the process
+/// before it writes. A later pause shows the same race together with the write that does the harm.
 fn first_with_act<S: PartialEq>(pauses: &[(S, bool)]) -> usize {
     let mut alike = (0..pauses.len()).take_while(|at| pauses[*at].0 == pauses[0].0);
     alike.find(|at| pauses[*at].1).unwrap_or(0)
 }
 
-/// Returns the index of the step at which a second process first moves, unless the run has a fault, or a
-/// preemption at another step.
+/// Returns the index of the step at which a second process first moves, if the run is simple enough
+/// to count as a serial run or a run with one pause. Returns `None` if it has an injected fault, a
+/// preemption at any other step, or processes that alternate after every step.
 fn first_switch(path: &Path) -> Option<usize> {
     let steps = &path.steps;
     let switch = steps.iter().position(|s| s.choice.0 != steps[0].choice.0)?;
@@ -309,7 +331,8 @@ fn summarize(
     }
 }
 
-/// Returns whether a step writes a table other than the one that stands in for a cache.
+/// Returns whether a step writes a table. The table in which a scan stores the application's cache
+/// does not count.
 fn writes_data(
     runner: &dyn Runner,
     options: &SearchOptions<'_>,
@@ -320,7 +343,9 @@ fn writes_data(
     summary.is_write && !summary.uses_only_cache
 }
 
-/// Returns the prefixes that pause a process of a run just before its first or its last write.
+/// Returns the beginnings of the orders that are most likely to expose a race. Each runs one
+/// process up to just before its first or its last write, and then switches to another process. The
+/// steps are taken from `run`.
 pub(super) fn promising_orders(
     runner: &dyn Runner,
     options: &SearchOptions<'_>,

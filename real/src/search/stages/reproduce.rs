@@ -1,7 +1,9 @@
-//! Stage 3: runs the order of a counterexample again, to show its violation once more and to explain it.
+//! Stage 3: runs the order of a counterexample again, to show its violation once more and to
+//! explain it.
 //!
-//! The first run may have reused recorded reactions, or have had warm servers that remember earlier runs.
-//! The second one has other processes, and is traced.
+//! The first run may be misleading: the proxy may have replayed the recorded behavior of a program
+//! instead of running it, or application servers that keep running may have had state from earlier
+//! runs. The second run uses other processes, and traces their call stacks, reads and writes.
 
 use rowlock_model::finding::FindingKind;
 use rowlock_model::observed::{ObservedInput, WindowStart};
@@ -15,11 +17,14 @@ use crate::halt::{Halt, MemorySymptom, Retry, check_interrupt};
 use crate::search::options::SearchOptions;
 use crate::search::run::{DataFlow, Path, Prefix, Processes, RunPlan, RunRecord, Runner, optional};
 
-/// Returns the violation that the order of a counterexample has in another run, with its call stacks and
-/// its cause. It may be milder than the first one. Returns `None` if two attempts show no violation.
+/// Returns the violation that the order of a counterexample has in another run, with its call
+/// stacks and its cause. It may be milder than the first one. Returns `None` if two attempts show
+/// no violation.
 ///
 /// # Errors
-/// On warm servers, a milder or missing violation is a symptom of state in their memory.
+/// If the application servers keep running between runs, a milder or missing violation suggests
+/// that state in their memory caused the first one. The function then fails with
+/// [`MemorySymptom::Unreproduced`], so that the race is attempted again.
 pub(super) fn reproduce(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
@@ -28,7 +33,8 @@ pub(super) fn reproduce(
 ) -> Result<Option<Violation>, Halt> {
     serial.perturb_late(runner, options.case)?;
     if !runner.is_warm() {
-        // If the violation does not occur with a stack logger, that may be the reason.
+        // Logging call stacks can change the behavior of a program, so if the violation does not
+        // occur with the logger, try once without it.
         for processes in [Processes::Logging, Processes::Unrecorded] {
             if let Some(violation) = run_traced(runner, options, serial, found, processes)? {
                 return Ok(Some(violation));
@@ -37,7 +43,8 @@ pub(super) fn reproduce(
         }
         return Ok(None);
     }
-    // The second pair may remember an earlier race, so a new one gets another attempt.
+    // The pair of servers that logs call stacks may have state from an earlier race. If the first
+    // attempt fails, replace that pair and try once more.
     for _ in 0..2 {
         if passes_control(runner, options, serial, found)?
             && let Some(violation) = run_traced(runner, options, serial, found, Processes::Logging)?
@@ -52,8 +59,11 @@ pub(super) fn reproduce(
     Err(MemorySymptom::Unreproduced.into())
 }
 
-/// Returns whether a wrong answer was only the text of an earlier run, from a reused reaction. That takes
-/// a run without reuse. If such a counterexample were kept, it would hide a true one with its subjects.
+/// Returns whether a wrong answer is a false alarm that comes from replaying recorded behavior.
+/// Instead of running a program, the proxy may reuse its output or response body from an earlier
+/// run, which can be wrong for this order. This function finds out by repeating the order with the
+/// real programs. Keeping such a false alarm would hide a true finding about the same part of the
+/// answer.
 pub(super) fn is_artifact(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
@@ -90,7 +100,9 @@ fn judge(options: &SearchOptions<'_>, serial: &SerialRuns, run: &RunRecord) -> O
     serial.judge(options.case, outcome, accesses)
 }
 
-/// Like [`optional`], for a run on processes whose memory says nothing about those of the search.
+/// Like [`optional`], but also turns a sign of state in the servers' memory into `None`. It is for
+/// runs on the separate processes that reproduce a finding. Their state does not affect the servers
+/// that the search uses, so it is no reason to restart the search.
 fn on_other_processes<T>(result: Result<T, Halt>) -> Result<Option<T>, Halt> {
     match result {
         Err(Halt::Retry(Retry::Memory(_))) => Ok(None),
@@ -98,7 +110,9 @@ fn on_other_processes<T>(result: Result<T, Halt>) -> Result<Option<T>, Halt> {
     }
 }
 
-/// Returns whether the second pair of warm servers gives a serial order the outcome that the first one did.
+/// Repeats a serial order on the pair of application servers that logs call stacks, and returns
+/// whether the outcome matches the serial runs of the usual pair. If not, state in memory may
+/// affect this pair, so it cannot be trusted to reproduce `found`.
 fn passes_control(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
@@ -112,7 +126,8 @@ fn passes_control(
     let Some(Judgment { finding, .. }) = serial.judge(options.case, &outcome, &[]) else {
         return Ok(true);
     };
-    // A body may name its instance, which cannot explain wrong data.
+    // A response body may differ just because it identifies the server process. That is irrelevant
+    // unless the counterexample is itself about a wrong answer.
     if finding.kind == FindingKind::Answer && found.kind() != Some(finding.kind) {
         return Ok(true);
     }
@@ -120,7 +135,9 @@ fn passes_control(
     Ok(false)
 }
 
-/// Runs the order of a counterexample once, and explains the violation that is most like its own.
+/// Runs the order of a counterexample once, with tracing, and returns its violation with the cause.
+/// If the run has several violations, it prefers one of the same kind as `found`. Returns `None` if
+/// there is none, or if the run fails.
 fn run_traced(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
@@ -138,7 +155,8 @@ fn run_traced(
         return Ok(None);
     };
     let judgment = judge(options, serial, &run);
-    // A value that follows the clock may have been the same in all runs so far.
+    // A different finding may come from a value that depends on the clock, such as the current
+    // minute, and that happened to be the same in all earlier runs.
     if let (Some(Judgment { finding, .. }), Some((outcome, _))) = (&judgment, &run.outcome)
         && Some(finding) != found.finding()
     {
@@ -185,7 +203,9 @@ fn property_input(
     }
 }
 
-/// Replaces the indexes of steps in the start of a window with those of their first events.
+/// Converts the start of a race window, which refers to statements by the indexes of steps in
+/// `path`, to one that refers to them by the indexes of events. A step can have several events, of
+/// which the first is used.
 fn in_events(start: &WindowStart, path: &Path) -> Option<WindowStart> {
     let event = |at: &usize| Some(path.steps.get(*at)?.events.start);
     Some(WindowStart {

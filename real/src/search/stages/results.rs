@@ -1,4 +1,5 @@
-//! Holds the results of the stages for one case, discards them after a retry, and derives the verdict.
+//! Holds the results of the stages for one case, discards them after a retry, and derives the
+//! verdict.
 
 use std::any::Any;
 
@@ -25,7 +26,8 @@ pub(crate) struct StageResults<'a> {
     pub(crate) serial: SerialRuns,
     pub(crate) search: Search<'a>,
     pub(crate) findings: Findings,
-    /// The violation at which the search stops, as it was before its explanation.
+    /// The violation that ends the search, saved before the runs that look for its cause. It is
+    /// reported if those runs panic.
     pub(super) unexplained: Option<Violation>,
     /// The note on a panic that has ended the search.
     panic_note: Option<Note>,
@@ -43,8 +45,8 @@ impl<'a> StageResults<'a> {
         }
     }
 
-    /// Runs the serial orders, and then `stages`. After a retry, it discards the invalid results and starts
-    /// again.
+    /// Runs the serial orders if they are needed, and then calls `stages`. If either fails with a
+    /// retry, this discards the results that the retry invalidates and starts again.
     pub(super) fn run_serial_then(
         &mut self,
         runner: &mut dyn Runner,
@@ -74,7 +76,9 @@ impl<'a> StageResults<'a> {
         self.unexplained = None;
         match discarded {
             Discarded::ConcurrentRuns => self.search.restart(),
-            // A stage that has not repeated its own run may have left a finding selected but not reproduced.
+            // A retry of a single run gets here only if its stage could not repeat that run. The
+            // stage may have selected a counterexample without reproducing it, which would keep it
+            // from being reported later, so the findings are reset too.
             Discarded::Run | Discarded::Findings => {
                 self.search.restart();
                 self.findings = Findings::default();
@@ -83,8 +87,8 @@ impl<'a> StageResults<'a> {
         }
     }
 
-    /// Records the panic that has ended the stages, and returns their verdict apart from the findings.
-    /// Returns `None` if there is no violation to save.
+    /// Records the panic that has ended the stages, and returns their verdict apart from the
+    /// findings. Returns `None` if there is no violation to save.
     pub(super) fn verdict_after_panic(&mut self, payload: &(dyn Any + Send)) -> Option<Verdict> {
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or(payload.downcast_ref::<&str>().copied());
@@ -99,7 +103,9 @@ impl<'a> StageResults<'a> {
         has_finding.then(|| Verdict::stopped(reason))
     }
 
-    /// Returns the verdict, apart from the findings, of stages that have ended with this result.
+    /// Derives the verdict from the `result` of the stages, without regard to the findings after
+    /// which the search has continued. A limit becomes `incomplete`. So does a passing result if
+    /// some orders were skipped, or if a violation could not be reproduced.
     fn verdict(&self, result: Result<Verdict, Halt>) -> Result<Verdict, Halt> {
         let has_unreproduced = self.findings.has_unreproduced;
         let verdict = match result {
@@ -107,7 +113,8 @@ impl<'a> StageResults<'a> {
                 let varies = self.serial.variation.evidence.is_some();
                 return Ok(self.search.stopped(reason, has_unreproduced || varies));
             }
-            // Neither the loss of the server nor Ctrl-C, which also ends the programs, may cost a finding.
+            // Keep the findings if the database server is lost, or if Ctrl-C has caused an error by
+            // also ending the programs.
             Err(Halt::Error(error))
                 if self.findings.violations().next().is_some()
                     && (matches!(error, ProxyError::Server(_))
@@ -138,7 +145,8 @@ impl<'a> StageResults<'a> {
     /// Combines the result of the stages with the findings, the counts and the notes.
     ///
     /// # Errors
-    /// Returns the error of the stages, if any. It is also an error if a program fails in every serial order.
+    /// Returns the error of the stages, if any. It is also an error if a program fails in every
+    /// serial order.
     pub(crate) fn conclude(
         &self,
         runner: &mut dyn Runner,
@@ -149,7 +157,8 @@ impl<'a> StageResults<'a> {
         let mut exploration = Exploration::new(self.verdict(result)?, scope);
         exploration.counts = self.search.counts.clone();
         let found = Vec::from_iter(self.findings.violations().cloned());
-        // The trial of a fix passes without the event, and needs the same counts and notes.
+        // A candidate fix is accepted even if an event that a property counts never occurs, so that
+        // verdict gets the same counts and notes as `holds`.
         let may_pass = exploration.verdict.holds_or_lacks_event();
         // The case also passes if its author accepts the findings that are for review.
         if may_pass && found.iter().all(Violation::is_for_review) {
@@ -174,7 +183,7 @@ impl<'a> StageResults<'a> {
             let serial = retry(runner, Discarded::Everything, |runner| {
                 find_serial_failures(runner, case)
             });
-            // The failure stands if the serial runs cannot be completed.
+            // If the serial runs cannot be completed, the failure is still reported as a violation.
             serial.unwrap_or_default().check_setup()?;
         }
         Ok(exploration)

@@ -1,9 +1,12 @@
-//! Stage 2: chooses the concurrent orders, runs them, and has each judged.
+//! Stage 2: chooses the concurrent orders, runs them, and compares each outcome with the serial
+//! runs.
 //!
-//! A server has no undo, so every run starts from the initial state. With [`Orders::All`], the first run
-//! moves the processes in lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one
-//! preemption, with two, and with any number. A scan asks for one preemption, and starts with a serial order.
-//! It ends with the lockstep if a process has a [second check](PausedRuns::has_second_check).
+//! A real server cannot undo a step, so every run starts from the initial state. With
+//! [`Orders::All`], the first run is the *lockstep*, in which the processes alternate after every
+//! statement. The [`Unfolding`] then chooses runs that cover all orders with one preemption, then
+//! with two, and then with any number. A scan covers only one preemption, and starts with a serial
+//! order. It adds the lockstep at the end if a process [checks and acts
+//! twice](PausedRuns::has_second_check).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,16 +27,19 @@ use crate::halt::{Discarded, Halt, Retry};
 use crate::search::options::{Orders, SearchOptions};
 use crate::search::run::{Move, Order, Path, Prefix, Processes, RunPlan, RunRecord, Runner, retry};
 
-/// The preemption bounds that are completed, in this order, before the search of all orders.
+/// A search of all orders first covers those with at most this many preemptions, for each number in
+/// turn. If a limit stops it later, the verdict can say which bound was completed.
 const BOUNDS: [u32; 2] = [1, 2];
 
 /// The maximum number of runs of a search with a bound on preemptions.
 const MAX_BOUNDED_RUNS: u64 = 200;
 
-/// The number of consecutive runs that add nothing to the [`Unfolding`] after which the search gives up.
+/// The search gives up after this many consecutive runs that add nothing new to its model of the
+/// processes, the [`Unfolding`]. That happens if the runs keep failing to follow the chosen order.
 const MAX_FRUITLESS_RUNS: u32 = 50;
 
-/// How often a search may start again because of [`Retry::WarmUp`].
+/// How many times a search may start again because application servers that keep running have
+/// behaved differently while warming up. See [`Retry::WarmUp`].
 const MAX_WARM_UPS: u32 = 3;
 
 /// The concurrent runs of a case so far.
@@ -43,19 +49,21 @@ pub(crate) struct Search<'a> {
     pub(crate) activity: Activity,
     pub(super) pauses: PausedRuns,
     pub(super) unfolding: Unfolding,
-    /// The prefixes that remain of [`Orders::Promising`].
+    /// With [`Orders::Promising`], the beginnings of the orders that have yet to be run.
     promising: VecDeque<Order>,
     /// The number of [`BOUNDS`] that have been completed.
     completed_bounds: usize,
-    /// The number of orders that have been chosen since one has added something to `unfolding`.
+    /// The number of runs since the last one that added a new step or final state to `unfolding`.
     fruitless_runs: u32,
     /// Whether an order has had other results than an earlier run predicted.
     has_diverged: bool,
     has_run_lockstep: bool,
-    /// The [`diverging_keys`] of the lockstep.
+    /// The values by which copies of one program have looked up different rows, in the run in which
+    /// the processes alternate after every statement. They may be a sign of a random choice; see
+    /// [`diverging_keys`].
     diverging_keys: BTreeSet<Arc<str>>,
     warm_ups: u32,
-    /// See [`RunRecord::doubt`].
+    /// The latest reason why the runs cannot show that there is no race. See [`RunRecord::doubt`].
     doubt: Option<String>,
 }
 
@@ -78,7 +86,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Forgets all runs, but not how often the servers have been given time to warm up.
+    /// Forgets all runs. It keeps the number of restarts that were due to application servers
+    /// warming up, so that `MAX_WARM_UPS` still limits them.
     pub(super) fn restart(&mut self) {
         *self = Search {
             warm_ups: self.warm_ups,
@@ -86,7 +95,8 @@ impl<'a> Search<'a> {
         };
     }
 
-    /// Runs orders until one has counterexamples, and returns those. Returns `None` if no order remains.
+    /// Runs orders until one has counterexamples, and returns those. Returns `None` if no order
+    /// remains.
     pub(super) fn next_counterexamples(
         &mut self,
         runner: &mut dyn Runner,
@@ -109,7 +119,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Keeps a search that has run all its orders from passing if the processes [vary](super::variation).
+    /// Checks, after the last order, whether the processes [behave differently from run to
+    /// run](super::variation) even without concurrency. If so, one run of each order proves
+    /// nothing, and this records a reason that makes the verdict `incomplete`.
     fn check_variation(
         &mut self,
         runner: &mut dyn Runner,
@@ -117,7 +129,8 @@ impl<'a> Search<'a> {
     ) -> Result<(), Halt> {
         let SearchOptions { case, test, .. } = *self.options;
         let variation = &mut serial.variation;
-        // A scan has many races, and uses only the serial runs that it has made anyway.
+        // A scan has many races, so it makes no extra runs for this check. It only compares the
+        // serial runs that it has made anyway.
         if test.is_none() && case.has_programs() {
             let mut keys = self.diverging_keys.iter();
             let has_diverging_copies = keys.any(|key| self.unfolding.is_stable(key));
@@ -144,7 +157,8 @@ impl<'a> Search<'a> {
         match (self.options.orders, self.counts.executions) {
             (Orders::Promising, 0) => Ok(Some(Order::new())),
             (Orders::Promising, _) => Ok(self.promising.pop_front()),
-            // A serial order is the cheapest start, because its reactions are recorded already.
+            // A serial order is the cheapest start. Stage 1 has recorded the behavior of the
+            // programs in that order, so the proxy can replay it without starting them.
             (Orders::Preemptions(_), 0) => Ok(Some(vec![(0, Move::Release(0))])),
             (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
                 let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
@@ -214,7 +228,9 @@ impl<'a> Search<'a> {
         Ok(found)
     }
 
-    /// Explains that a run proves nothing, if it has sent SQL that only the database of the tests may accept.
+    /// Returns a reason to treat a run as inconclusive if the tests use another kind of database,
+    /// and this server has rejected some SQL as invalid with an error that no serial run has had.
+    /// That SQL may be valid on the database of the tests, so the failure need not be a race.
     fn translation_gap(&self, serial: &SerialRuns, activity: &Activity) -> Option<String> {
         let is_translated = self.options.test?.is_translated;
         let invalid_sql = activity.invalid_sql.as_ref()?;
@@ -226,7 +242,9 @@ impl<'a> Search<'a> {
             .then(|| format!("the tests use another database, and on this one {invalid_sql}"))
     }
 
-    /// Returns the objection of the judge to a run, once further serial runs have ruled out chance.
+    /// Compares the outcome of a run with the serial runs, and returns the difference if it is not
+    /// acceptable. Before that, it makes further serial runs to rule out that the difference is
+    /// only a generated or random value.
     fn judge(
         &mut self,
         runner: &mut dyn Runner,
@@ -290,8 +308,10 @@ impl<'a> Search<'a> {
             .map_or(Verdict::Holds, Verdict::Vacuous)
     }
 
-    /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
-    /// It claims no bound if it `has_unrepeatable` runs, since a violation may then lie within that.
+    /// Returns the verdict `incomplete` for a search that a limit has stopped. If all orders with
+    /// up to some number of preemptions have passed, the verdict says so. It makes no such claim if
+    /// `has_unrepeatable` is set, which means that some order had different results in two runs,
+    /// because a violation may then have been missed among those orders.
     pub(super) fn stopped(&self, reason: String, has_unrepeatable: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.counts.executions);
         let reason = IncompleteReason::Stopped(reason).at(runs);
@@ -302,10 +322,13 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Names a request that has been accepted in no run, although its server must not fail.
+    /// Describes an HTTP request that the application has rejected in every run, unless its process
+    /// is allowed to fail. Such a request probably has a wrong path or lacks a login, so the search
+    /// has not tested the intended code.
     fn rejected_request(&self) -> Option<String> {
         let SearchOptions { case, test, .. } = self.options;
-        // A recorded request has no wrong path. It may be refused in its test too, or have been done already.
+        // A recorded request cannot have a mistyped path. It may have been rejected in its test
+        // too, or the initial rows may already include its work.
         if test.is_some_and(|test| !test.known_turns.is_empty()) {
             return None;
         }
@@ -334,7 +357,8 @@ impl<'a> Search<'a> {
             // The search does not start if no serial order ends.
             uncompared: None,
             missed_condition: missed.map(|property| property.name.to_string()),
-            // A run that does not end stops the search, and the clock of a server is real.
+            // Neither applies on a real server: a run that does not end stops the whole search, and
+            // the clock advances by itself.
             lacks_end: false,
             waits_for_frozen_clock: false,
             needs_contention: case.needs_contention,

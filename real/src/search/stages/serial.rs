@@ -1,7 +1,9 @@
-//! Stage 1: runs the processes one after another, and judges concurrent runs by the outcomes.
+//! Stage 1: runs the processes one after another. The outcomes of these *serial runs* are the
+//! correct ones, with which the concurrent runs are compared.
 //!
-//! A difference from the serial runs may be a value that varies anyway, such as a generated key or a random
-//! token. Finding those takes further serial runs, which are made when the judge first objects.
+//! A difference from the serial runs may be a value that varies anyway, such as a generated key or
+//! a random token. Finding those values takes further serial runs, most of which are made only once
+//! a concurrent run has differed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,38 +27,47 @@ use crate::search::run::{
 /// The results of running the processes of a case one after another.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SerialRuns {
-    /// `None` unless the outcomes are compared and some order ends.
+    /// The correct outcomes, with the values that are known to vary among them. It is `None` if the
+    /// case does not compare outcomes, or if no serial order finishes.
     pub(crate) oracle: Option<Oracle>,
     /// The errors that the processes have received.
     pub(crate) errors: Errors,
     pub(super) variation: VariationCheck,
     exemptions: &'static [Exemption<'static>],
-    /// The outcome of each prefix of each order.
+    /// For each serial order, the outcome at the start and after each process or request has
+    /// finished.
     prefixes: Vec<SerialRun>,
     /// The orders that have ended.
     orders: Vec<Vec<Turn>>,
     /// The label of a process that has not ended in some order.
     waiter: Option<Arc<str>>,
-    /// The groups of which a process fails in every order, each with an explanation.
+    /// The groups of identical processes in which some process has failed in every serial order
+    /// that finished, each with an explanation of the failure.
     failing: Vec<(Arc<str>, String)>,
-    /// Whether the first order has had its [perturbed run](Self::perturb).
+    /// Whether the first serial order has been [repeated with other generated keys](Self::perturb).
     is_perturbed: bool,
-    /// The other distinct orders that end, until each has had a perturbed run.
+    /// The distinct serial orders after the first that finish, and have not yet been repeated with
+    /// other generated keys.
     unperturbed: Vec<Vec<Turn>>,
-    /// The outcomes of the orders that have been repeated since the oracle was made.
+    /// The outcomes of the additional runs of each serial order, which were made to check whether a
+    /// finding is only a random value.
     repetitions: BTreeMap<Vec<Turn>, Vec<Run>>,
-    /// The last outcome of each finding that has been [reconsidered](Self::reconsider).
+    /// The findings that have been [checked against further serial runs](Self::reconsider), each
+    /// with the last outcome that had it. They are judged again whenever later serial runs reveal
+    /// more values that vary.
     upheld: BTreeMap<Finding, Run>,
 }
 
-/// Runs the serial orders of a case, and makes an oracle from their outcomes.
+/// Runs the processes of a case one after another in each order, and builds the oracle from the
+/// outcomes. The oracle is the set of correct outcomes with which concurrent runs are compared.
 pub(crate) fn run_serial_orders(
     runner: &mut dyn Runner,
     case: &Case,
     test: Option<&RecordedTest>,
 ) -> Result<SerialRuns, Halt> {
     let orders = match test {
-        // The perturbed run reveals the values that identical servers generate.
+        // A scan skips the orders that only exchange identical servers. The later run with other
+        // generated keys is enough to reveal the values that they generate.
         Some(test) => with_expectations(distinct_orders(case), &test.known_turns),
         None => with_expectations(all_orders(case)?, &[]),
     };
@@ -78,7 +89,8 @@ pub(crate) fn run_serial_orders(
     Ok(serial)
 }
 
-/// Runs serial orders until it is known whether some process fails in all of them. It makes no oracle.
+/// Runs serial orders until it is known whether some process fails in all of them. The result has
+/// no `oracle`, so it cannot be used to judge outcomes.
 pub(crate) fn find_serial_failures(
     runner: &mut dyn Runner,
     case: &Case,
@@ -93,8 +105,9 @@ pub(crate) fn find_serial_failures(
     Ok(serial)
 }
 
-/// Pairs each order with the results that a test has recorded for its first turns. The order of the test
-/// comes first, so that a request which cannot be sent again costs only one run.
+/// Pairs each serial order with the results that its first requests must have, according to the
+/// test that recorded them. The order of the test is moved to the front, so that a request which
+/// does not work when it is sent again is detected in the first run.
 fn with_expectations(
     mut orders: Vec<Vec<Turn>>,
     known: &[KnownTurn],
@@ -115,7 +128,7 @@ fn with_expectations(
     orders.into_iter().map(pair).collect()
 }
 
-/// Returns the outcome of an order that has ended before.
+/// Repeats a serial order that has finished in an earlier run, and returns its outcome.
 fn repeat(
     runner: &mut dyn Runner,
     variation: &mut VariationCheck,
@@ -125,8 +138,9 @@ fn repeat(
     variation.run(runner, &plan)?.into_outcome()
 }
 
-/// Returns the outcome of an order with other generated keys. There is none if a process then waits for a
-/// row that does not exist.
+/// Repeats a serial order with the sequences advanced, so that it generates other keys, and returns
+/// its outcome. Returns `None` if the run does not finish, as when a process waits for a row with a
+/// fixed key that no longer exists.
 fn repeat_perturbed(
     runner: &mut dyn Runner,
     variation: &mut VariationCheck,
@@ -137,7 +151,10 @@ fn repeat_perturbed(
     Ok(variation.run(runner, &plan)?.into_outcome().ok())
 }
 
-/// Returns whether a value that varies can cause a finding. It cannot if the data is that of a serial run.
+/// Returns whether a finding of this kind could be a false alarm that is caused by a value which
+/// varies from run to run, such as a random token. The excluded kinds do not come from comparing
+/// values: they are a stale overwrite, an error with correct data, and an incompatibility with a
+/// new schema.
 fn may_be_chance(kind: FindingKind) -> bool {
     !matches!(kind, FindingKind::Overwrite | FindingKind::Error) && !kind.is_due_to_new_schema()
 }
@@ -192,7 +209,7 @@ impl SerialRuns {
         self.prefixes.is_empty()
     }
 
-    /// Returns the label of a process that does not end, if no order does.
+    /// If no serial order has finished, returns the label of a process that did not finish.
     pub(crate) fn endless(&self) -> Option<&str> {
         self.waiter.as_deref().filter(|_| self.orders.is_empty())
     }
@@ -219,7 +236,9 @@ impl SerialRuns {
         Some((outcomes, self.errors.clone()))
     }
 
-    /// Makes a [control run](Runner::run_control) of the first order, if the processes are warm servers.
+    /// If the processes are application servers that keep running between runs, repeats the first
+    /// serial order to check that they have kept no state, and returns the outcome. Otherwise it
+    /// returns `None`. See [`Runner::run_control`].
     pub(super) fn run_control(
         &self,
         runner: &mut dyn Runner,
@@ -232,20 +251,24 @@ impl SerialRuns {
         runner.run_control(&plan, first).map(Some)
     }
 
-    /// Compares an outcome with the serial runs so far. Returns `None` if it holds, or if there is no oracle.
+    /// Compares an outcome with the serial runs so far, and returns how it differs. Returns `None`
+    /// if the outcome is acceptable, or if there are no serial runs to compare with.
     pub(crate) fn judge(&self, case: &Case, run: &Run, accesses: &[Access]) -> Option<Judgment> {
         judge(self.oracle.as_ref()?, run, accesses, case.database)
     }
 
-    /// Explains why a finding cannot be told from chance, if the serial runs disagree with each other.
+    /// If two runs of the same serial order have had different outcomes, a finding may be just
+    /// another such difference instead of a race. Returns a message that says so, or `None` if the
+    /// serial runs agree or cannot affect this kind of finding.
     pub(crate) fn instability(&self, finding: &Finding) -> Option<String> {
         let difference = self.oracle.as_ref()?.instability()?;
         let is_affected = may_be_chance(finding.kind) && finding.kind != FindingKind::Failed;
         is_affected.then(|| describe_instability(difference))
     }
 
-    /// Repeats the first order with other keys, in order to learn which values are generated. Until then,
-    /// the judge requires those values to be equal too. A second call does nothing.
+    /// Makes the *perturbed run*: repeats the first serial order with the sequences advanced, in
+    /// order to learn which values are generated and may differ between runs. Until then, a
+    /// concurrent run must match those values exactly. A second call does nothing.
     pub(crate) fn perturb(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<(), Halt> {
         let Some(order) = self.orders.first().filter(|_| !self.is_perturbed) else {
             return Ok(());
@@ -254,12 +277,14 @@ impl SerialRuns {
         let mut repetitions =
             vec![perturbed.map_or_else(|| repeat(runner, &mut self.variation, order), Ok)?];
         let mut oracle = self.make_oracle(case, &repetitions)?;
-        // Unlike the simulator, a server draws new random numbers in every run.
+        // Unlike on the simulator, each run has new random numbers, so it takes several runs to
+        // learn how much a value can vary.
         if oracle.has_varying_fractions() || oracle.instability().is_some() {
             for _ in 0..EXTRA_REPETITIONS {
                 repetitions.push(repeat(runner, &mut self.variation, order)?);
             }
-            // The oracle lets times differ by the period that ends with the first of them.
+            // The oracle derives its tolerance for timestamps from the end of the first repetition.
+            // Extend that to the last one, so that the tolerance covers all these runs.
             repetitions[0].end_micros = repetitions[EXTRA_REPETITIONS].end_micros;
             oracle = self.make_oracle(case, &repetitions)?;
         }
@@ -268,8 +293,11 @@ impl SerialRuns {
         Ok(())
     }
 
-    /// Does [`perturb`](Self::perturb) after concurrent runs, and returns whether it was still to be done.
-    /// Fails with [`Retry::ChangedOracle`] if the judge now needs accesses that those have not recorded.
+    /// Calls [`perturb`](Self::perturb) after concurrent runs have begun, and returns true if that
+    /// had not been done before. It may reveal a column whose values cannot be compared, such as a
+    /// random token. A lost update of such a column can be detected only from a log of accesses,
+    /// which the earlier concurrent runs did not keep, so this then fails with
+    /// [`Retry::ChangedOracle`].
     pub(super) fn perturb_late(
         &mut self,
         runner: &mut dyn Runner,
@@ -284,9 +312,10 @@ impl SerialRuns {
         Ok(is_due)
     }
 
-    /// Makes further serial runs, in case the `finding` of an outcome is due to values that vary. Fails
-    /// with [`Retry::ChangedOracle`] if that changes this finding or an earlier one. The findings stand if
-    /// the runs cannot be completed.
+    /// Makes further serial runs to check whether `finding`, which was derived from `outcome`, is
+    /// only due to values that vary from run to run. Fails with [`Retry::ChangedOracle`] if the new
+    /// runs change this finding or an earlier one, so that the search starts again. If an error or
+    /// a limit stops the new runs, the findings remain valid.
     pub(crate) fn reconsider(
         &mut self,
         runner: &mut dyn Runner,
@@ -317,7 +346,8 @@ impl SerialRuns {
         Ok(())
     }
 
-    /// Learns which values the orders after the first generate. Returns false if it has made no run.
+    /// Repeats each serial order other than the first with other generated keys, to learn which of
+    /// its values are generated. Returns whether any such run was completed.
     fn perturb_other_orders(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<bool, Halt> {
         let mut runs = Vec::new();
         for order in &self.unperturbed {
@@ -338,8 +368,8 @@ impl SerialRuns {
         Ok(!runs.is_empty())
     }
 
-    /// Learns the random choices that could explain an outcome, from the order that is closest to it.
-    /// Returns false if it has made no run.
+    /// Repeats the serial order whose outcome is most similar to `outcome`, to learn whether the
+    /// remaining differences are random values. Returns whether any such run was completed.
     fn repeat_closest_order(
         &mut self,
         runner: &mut dyn Runner,
@@ -349,7 +379,8 @@ impl SerialRuns {
         let Some(oracle) = &self.oracle else {
             return Ok(false);
         };
-        // Only the first order can show that the oracle is stable after all.
+        // If two runs of the first order have disagreed, repeat that order instead. Only more of
+        // its runs can show that the disagreement was a random value.
         let closest = oracle.closest_order(outcome);
         let closest = closest.filter(|_| oracle.instability().is_none());
         let is_closest = |order: &Vec<Turn>| closest == Some(&turn_names(case, order)[..]);
@@ -359,7 +390,9 @@ impl SerialRuns {
         let repetitions = self.repetitions.entry(order.clone()).or_default();
         let known = repetitions.len();
         let mut needed = oracle.repetitions_needed(outcome);
-        // A signed time, as in a link that resets a password, is the same in all runs of one second.
+        // A token that is derived from the time, as in a link that resets a password, is the same
+        // in all runs within one second. So add a repetition if the last one started less than a
+        // second after the serial runs.
         let is_early = |run: &Run| run.start_micros < end_micros + 1_000_000;
         if needed > 0 && repetitions.last().is_some_and(is_early) {
             needed = needed.max(known + 1);

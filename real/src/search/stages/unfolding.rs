@@ -1,13 +1,15 @@
 //! Predicts the orders that have not been run from those that have.
 //!
-//! An *event* is a step together with the earlier steps that it depends on. It has the same result in
-//! every order that has the same such steps before it, so the known events are a model of the
-//! processes: a prefix of their unfolding (Rodríguez et al., "Unfolding-based Partial Order
-//! Reduction", CONCUR 2015). A search of that model costs no run. It stops at the first move whose
-//! event is unknown, or at a final state that no run has reached, and that order is run next.
+//! An *event* is a step together with the earlier steps that it depends on, which are those whose
+//! accesses conflict with its own. A step has the same result in every order in which it depends on
+//! the same earlier steps. The known events therefore form a model of the processes: a prefix of
+//! their unfolding (Rodríguez et al., "Unfolding-based Partial Order Reduction", CONCUR 2015).
+//! Searching that model needs no real run. The search stops at the first move whose event is
+//! unknown, or at a final state that no run has reached, and that order is run next.
 //!
-//! The search of the model skips no order within a preemption bound, unlike one with backtrack sets
-//! that is cut at the bound. No class of equivalent orders is run twice, whatever the bounds.
+//! Classic dynamic partial-order reduction, which uses backtrack sets, can miss orders when it is
+//! combined with a bound on preemptions. The search of the model misses no order within the bound.
+//! It also never runs two equivalent orders, even when the bound is raised.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem::discriminant;
@@ -25,14 +27,16 @@ type Last = Option<usize>;
 
 #[derive(Debug)]
 struct Event {
-    /// The path and the step in which it was first seen.
+    /// Where the event was first seen: the index of the run in [`Unfolding::paths`], and the index
+    /// of the step in that run.
     origin: (usize, usize),
     shape: usize,
-    /// The number of the last path that had it.
+    /// The index, in [`Unfolding::paths`], of the latest run that had this event.
     seen_in: usize,
 }
 
-/// The attributes of an event on which its conflicts depend.
+/// The attributes of a step that decide which other steps it conflicts with: the process that made
+/// it, all processes that took part, and what it reads and writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Shape {
     mover: usize,
@@ -40,28 +44,39 @@ struct Shape {
     footprint: Footprint,
 }
 
-/// The events of all paths, and the states that have been searched.
+/// The events of all runs so far, with indexes for predicting the result of a move, and the states
+/// that have been searched. An event is a step together with the earlier steps that it depends on.
 #[derive(Debug, Default)]
 struct Model {
     events: Vec<Event>,
     shapes: Vec<Shape>,
     shape_indexes: HashMap<Shape, usize>,
-    /// Whether two shapes conflict, by the larger index and then the smaller one.
+    /// `conflicts[a][b]`, where `a >= b`, is whether the order of two steps with the shapes `a` and
+    /// `b` can matter. The indexes refer to `shapes`.
     conflicts: Vec<Vec<bool>>,
-    /// Whether a shape conflicts with one that another process can have.
+    /// For each of `shapes`, whether a step with that shape involves another process, or conflicts
+    /// with a step that another process can make. If not, its position among the steps of the
+    /// others does not matter.
     is_visible: Vec<bool>,
-    /// The shapes that a move has had after the last event of its process.
+    /// Maps the last event of a process and its next move to the indexes of the `shapes` that the
+    /// resulting step has had in any run.
     successors: HashMap<(Last, (usize, Move)), BTreeSet<usize>>,
-    /// The events by their move, their shape and the last event of each process that they depend on.
-    /// There are several if the server has made different choices.
+    /// Finds the known events for a step. The key is the move, the index of its shape, and for each
+    /// process the last event that the step depends on. A key has several events if the same step
+    /// has had different results, as when the database server chose another waiter for a lock.
     index: HashMap<(Move, usize, Vec<Last>), Vec<usize>>,
-    /// The final states of the paths.
+    /// The final state of each run, identified by the last event of each process. Equivalent orders
+    /// have the same final state.
     ends: HashSet<Vec<Last>>,
-    /// The states from which every order within the remaining budget has been run.
+    /// The states that the current search of the model has completed, each with the preemptions
+    /// that remained. Every order that continues from such a state within that budget is equivalent
+    /// to one that has been run.
     finished: HashSet<(Vec<Last>, Option<Budget>)>,
 }
 
-/// The move that continues without a preemption, and the number of preemptions that remain.
+/// The state of a search with a bound on preemptions. The first element is the latest move with its
+/// process, since continuing that process is no preemption. The second is the number of preemptions
+/// that remain.
 type Budget = (Option<(usize, Move)>, u32);
 
 /// A state of the model.
@@ -84,7 +99,8 @@ impl State {
     }
 }
 
-/// The runs of a search, and what follows from them.
+/// The runs of a search so far, and a model of the processes that is derived from them. The model
+/// predicts the results of other orders, so that only those that can show something new are run.
 #[derive(Debug, Default)]
 pub(super) struct Unfolding {
     process_count: usize,
@@ -93,11 +109,13 @@ pub(super) struct Unfolding {
     bounds: Bounds,
     paths: Vec<Path>,
     model: Model,
-    /// The values in the footprints of the first path, and those that a later one had too.
+    /// `first_values` has the values by which the steps of the first run select rows, such as 7 for
+    /// `WHERE id = 7`. `repeated_values` has those of them that a later run has used too.
     first_values: BTreeSet<Arc<str>>,
     repeated_values: BTreeSet<Arc<str>>,
-    /// The values that the model compares. A generated one could be equal within each run, and still
-    /// differ between two runs.
+    /// The values that the model uses to tell rows apart, because they have occurred in more than
+    /// one run. Any other value may be generated, like a UUID. Two steps from different runs could
+    /// then seem to use different rows, although they would use the same row within one run.
     stable_values: BTreeSet<Arc<str>>,
     /// Whether the model has changed since its search began.
     has_changed: bool,
@@ -122,13 +140,17 @@ impl Unfolding {
         self.model.ends.len() as u64
     }
 
-    /// Returns whether a value is taken to mean the same rows in every run, unlike a generated key.
+    /// Returns whether a key value is assumed to identify the same rows in every run, unlike a
+    /// generated key such as a UUID. That is the case for small integers, and for values that have
+    /// occurred in more than one run.
     pub(super) fn is_stable(&self, value: &str) -> bool {
         let is_small = value.len() < 5 && value.parse::<i16>().is_ok();
         is_small || self.stable_values.contains(value)
     }
 
-    /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
+    /// Adds the steps of a run to the model. Returns false if a step had another result than the
+    /// model predicted, unless that step may depend on a choice of the database server, such as
+    /// which waiter gets a lock.
     pub(super) fn add(&mut self, path: Path) -> bool {
         let values = path.steps.iter().flat_map(|step| step.footprint.values());
         if self.paths.is_empty() {
@@ -164,8 +186,10 @@ impl Unfolding {
         agrees
     }
 
-    /// Adds the events of a path, and returns whether they were as predicted. Returns `None` if it
-    /// has extended the footprint of an earlier step instead, which invalidates the model.
+    /// Adds the steps of the run with the index `path` to the model, and returns whether their
+    /// results were as predicted. If a known step turns out to access more than was recorded for
+    /// it, this adds the missing accesses to the recorded step and returns `None`. The caller must
+    /// then rebuild the model, because the conflicts have changed.
     fn learn(&mut self, path: usize) -> Option<bool> {
         let mut state = State::new(self.process_count);
         let mut is_predicted = true;
@@ -222,7 +246,9 @@ impl Unfolding {
         model.shape_indexes.insert(shape.clone(), new);
         model.shapes.push(shape.clone());
         model.is_visible.push(shape.processes.len() > 1);
-        // The orders that exchange identical programs are not run, so one stands for the others.
+        // The orders that only exchange identical programs are not run, so a step that was seen in
+        // one copy could also be made by another. A conflict between two steps of the same process
+        // therefore counts too.
         let has_twin = self.copies.has_copy(shape.mover);
         let mut conflicts = Vec::new();
         for (at, other) in model.shapes.iter().enumerate() {
@@ -247,7 +273,8 @@ impl Unfolding {
         known.signature == step.signature && known.enabled == step.enabled
     }
 
-    /// Returns the last event of each process that conflicts with a shape.
+    /// Returns, for each process, its last event in `state` that conflicts with a step of this
+    /// shape. These are the events that such a step would depend on.
     fn causes(&self, state: &State, shape: usize) -> Vec<Last> {
         let conflicts = |event: &usize| {
             let other = self.model.events[*event].shape;
@@ -257,7 +284,8 @@ impl Unfolding {
         state.histories.iter().map(last).collect()
     }
 
-    /// Returns the events that a move is known to have in a state, the oldest first.
+    /// Returns the known events that can result from making the move `choice` in `state`, the
+    /// oldest first. It is empty if no run has made that move after the same conflicting steps.
     fn candidates(&self, state: &State, choice: (usize, Move)) -> Vec<usize> {
         let last = state.histories[choice.0].last().copied();
         let mut events = Vec::new();
@@ -275,7 +303,9 @@ impl Unfolding {
         events
     }
 
-    /// Returns the event of a move. The server's choices cannot be forced, so it is the latest one.
+    /// Returns the event that the move `choice` is expected to produce in `state`, or `None` if
+    /// that is unknown. The move may have had different results because of a choice of the database
+    /// server, which the search cannot force. The result from the most recent run is then expected.
     fn predict(&self, state: &State, choice: (usize, Move)) -> Option<usize> {
         let events = self.candidates(state, choice);
         let latest = *events
@@ -344,7 +374,9 @@ impl Unfolding {
         moves
     }
 
-    /// Returns whether an earlier process is an identical program in the same state.
+    /// Returns whether a process with a lower index runs the same program and is in the same state,
+    /// before either has done anything that affects other processes. Moving `process` would then be
+    /// symmetric to moving that one, and can be skipped.
     fn has_earlier_twin(&self, state: &State, process: usize) -> bool {
         let is_fresh = |process: usize| {
             let is_private = |event: &usize| {
@@ -361,8 +393,9 @@ impl Unfolding {
         })
     }
 
-    /// Returns the start of an order that must be run, or `None` if every order with at most `bound`
-    /// preemptions is equivalent to one that has been. The model may have `max_states` states.
+    /// Returns the start of an order that must be run, or `None` if every order with at most
+    /// `bound` preemptions is equivalent to one that has been. The model may have `max_states`
+    /// states.
     pub(super) fn next_prefix(
         &mut self,
         bound: Option<u32>,
@@ -375,7 +408,9 @@ impl Unfolding {
                 return Ok(Some(state.order));
             }
             self.model.finished.clear();
-            // A step that the search took as invisible may conflict with one that it found later.
+            // The search skips the alternatives to a step that seems to conflict with no other
+            // process, but a run that was added later may have revealed a conflict. So if the model
+            // has changed, search it once more from the start.
             if !std::mem::take(&mut self.has_changed) {
                 return Ok(None);
             }
@@ -383,7 +418,9 @@ impl Unfolding {
         Ok(Some(Vec::new()))
     }
 
-    /// Searches the model from `state`. Returns true if it has extended the order to one to run.
+    /// Searches the model depth-first from `state`, for an order that has to be run: one that
+    /// reaches a move with an unknown result, or a final state that no run has had. Returns true if
+    /// there is one, and leaves it in `state.order`.
     fn visit(
         &mut self,
         state: &mut State,
@@ -418,14 +455,17 @@ impl Unfolding {
         Ok(false)
     }
 
-    /// Returns those of `moves` that must be tried, each with the budget that it leaves.
+    /// Returns those of `moves` that the search must try in `state`, each with the budget of
+    /// preemptions that remains after it. A `budget` of `None` means no bound.
     fn choices(
         &self,
         state: &State,
         moves: &[(usize, Move)],
         budget: Option<Budget>,
     ) -> Vec<((usize, Move), Option<Budget>)> {
-        // A step that commutes with all that the others can do is taken at once, and for free.
+        // If a step conflicts with nothing that other processes can do, its position in the order
+        // does not matter. It is taken at once, without alternatives, and does not count as a
+        // preemption.
         let is_invisible = |choice: &&(usize, Move)| {
             let enabled = self.enabled(state, choice.0);
             enabled.work.len() == 1

@@ -1,12 +1,13 @@
 //! Recognizes processes that behave differently each time, even without concurrency.
 //!
-//! The search runs each order once, and the judge takes the serial runs for all correct outcomes. Both assume
-//! that an order always does the same, apart from generated values. That is false if a program chooses its
-//! row at random, or fails now and then, so such a case must not get the verdict `holds`.
+//! The search runs each order once, and assumes that the serial runs have shown all correct
+//! outcomes. Both are valid only if an order always does the same, apart from generated values.
+//! That is false if a program chooses its row at random, or fails now and then, so such a case must
+//! not get the verdict `holds`.
 //!
-//! Only a difference between two runs of the *same* order with the same keys is evidence. Other differences
-//! can have a harmless cause, as when each copy of a program derives its row from its number. They are only a
-//! reason to repeat an order.
+//! Only a difference between two runs of the *same* order with the same keys is evidence. Other
+//! differences can have a harmless cause, as when each copy of a program derives its row from its
+//! number. They are only a reason to repeat an order.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use crate::search::run::{
 /// How often a serial order is repeated if there is a sign of a random choice.
 pub(super) const EXTRA_REPETITIONS: usize = 6;
 
-/// The first run of a serial order, with or without perturbed keys.
+/// The first run of a serial order, with which its later runs are compared. Runs with advanced
+/// sequences, which generate other keys, have a first run of their own.
 #[derive(Clone, Debug)]
 struct FirstRun {
     /// See [`SerialRecord::outcomes`].
@@ -37,7 +39,8 @@ struct FirstRun {
 /// Makes the serial runs of a search, and compares each with the first run of its order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct VariationCheck {
-    /// The key is the order, and whether it was [perturbed](SerialPlan::is_perturbed).
+    /// The first run of each serial order. The key is the order, and whether the [sequences were
+    /// advanced](SerialPlan::is_perturbed) before the run.
     first_runs: BTreeMap<(Vec<Turn>, bool), FirstRun>,
     /// Describes the first difference between two runs of one order, if there has been one.
     pub(super) evidence: Option<String>,
@@ -71,8 +74,10 @@ impl VariationCheck {
         Ok(record)
     }
 
-    /// Repeats the orders that show a sign of variation, until there is evidence. `has_diverging_copies` is
-    /// such a sign from a concurrent run; see [`diverging_keys`].
+    /// Repeats the serial orders whose runs suggest that the processes behave randomly, until two
+    /// runs of one order differ or enough runs have agreed. `has_diverging_copies` is whether
+    /// copies of one program have looked up different rows in a concurrent run, which also suggests
+    /// that; see [`diverging_keys`].
     pub(super) fn repeat_suspects(
         &mut self,
         runner: &mut dyn Runner,
@@ -85,7 +90,9 @@ impl VariationCheck {
             let needs_more = |first: &FirstRun| first.repetitions < needed;
             while self.evidence.is_none() && self.first_runs.get(&key).is_none_or(needs_more) {
                 let record = optional(self.run(runner, &plan))?;
-                // A case with stated properties can hold although its processes cannot run in turn.
+                // The processes may be unable to run one after another, for example because one
+                // waits for the other. That is no error, since a case with only stated properties
+                // needs no serial runs.
                 if record.is_none_or(|record| record.waiter.is_some()) {
                     check_interrupt(options.interrupt)?;
                     break;
@@ -95,8 +102,10 @@ impl VariationCheck {
         Ok(())
     }
 
-    /// Returns the keys of the runs to repeat, each with the number of repetitions that it needs. It compares
-    /// the runs that differ only in their generated keys, or in the order of identical processes.
+    /// Returns the serial runs to repeat in order to check for random behavior, as keys of
+    /// `first_runs`, each with the number of repetitions that it needs. To find them, it compares
+    /// runs that differ only in their generated keys or in the order of identical processes. Such
+    /// runs should have the same failures and change the same rows.
     fn suspects(&self, case: &Case, has_diverging_copies: bool) -> Vec<((Vec<Turn>, bool), usize)> {
         let mut suspects = Vec::new();
         let mut may_choose_rows = has_diverging_copies;
@@ -124,14 +133,18 @@ impl VariationCheck {
     }
 }
 
-/// Explains why a search proves nothing, if two outcomes of the same serial order show that.
+/// Compares two outcomes of the same serial order. If they show that the processes fail or choose
+/// their rows at random, returns a message that says so, which becomes the reason for the verdict
+/// `incomplete`.
 fn describe_variation(one: &Run, other: &Run) -> Option<String> {
     if let Some((group, answer)) = extra_failure(one, other).or_else(|| extra_failure(other, one)) {
         return Some(format!(
             "`{group}` sometimes fails even without concurrency ({answer})"
         ));
     }
-    // A change in only one of the runs is no choice between rows: a random value can equal the old one.
+    // Require each run to have changed a row that the other has not. A change in only one run does
+    // not show a choice between rows, since the other run may have written a random value that
+    // equals the old one.
     let tables = &tables_with_extra_changes(one, other) & &tables_with_extra_changes(other, one);
     Some(format!(
         "the processes change different rows of `{}` from run to run even without concurrency, and \
@@ -152,8 +165,8 @@ fn extra_failure<'a>(run: &'a Run, other: &'a Run) -> Option<(&'a str, &'a str)>
     })
 }
 
-/// Returns the tables in which `run` has updated or deleted an initial row that `other` has left as it was.
-/// Inserted rows do not count, so generated keys make no difference.
+/// Returns the tables in which `run` has updated or deleted an initial row that `other` has left as
+/// it was. Inserted rows do not count, so generated keys make no difference.
 fn tables_with_extra_changes<'a>(run: &'a Run, other: &'a Run) -> BTreeSet<&'a str> {
     let changed = run.initial.iter().filter(|initial| {
         let final_rows = |run: &'a Run| -> HashSet<&Row> {
@@ -168,9 +181,9 @@ fn tables_with_extra_changes<'a>(run: &'a Run, other: &'a Run) -> BTreeSet<&'a s
     changed.map(|table| &*table.name).collect()
 }
 
-/// Returns the values by which copies of one program have looked up different rows in a concurrent run,
-/// although the server had given them the same results until then. For example, these are 1 and 2 if one copy
-/// begins with `WHERE id = 1` and the other with `WHERE id = 2`.
+/// Returns the values by which copies of one program have looked up different rows in a concurrent
+/// run, although the server had given them the same results until then. For example, these are 1
+/// and 2 if one copy begins with `WHERE id = 1` and the other with `WHERE id = 2`.
 pub(super) fn diverging_keys(case: &Case, run: &RunRecord) -> BTreeSet<Arc<str>> {
     let steps = |process| run.path.steps.iter().filter(move |s| s.choice.0 == process);
     let results = |step: &Step| run.events[step.events.clone()].iter().map(|e| &e.outcome);

@@ -1,8 +1,9 @@
 //! Finds everything that a statement can access, by resolving its names in the server's catalog.
 //!
-//! Every name counts wherever it occurs, and is followed through views, functions, triggers,
-//! defaults and foreign keys. Unlike the server's counters and lock tables, this also works for a
-//! statement that fails or blocks, and sends nothing in the session of a program.
+//! Every name in a statement that matches an object counts as a use of it, wherever it occurs.
+//! Names are then followed through views, functions, triggers, defaults and foreign keys. Unlike
+//! reading the server's statistics and lock tables, this also works for a statement that fails or
+//! blocks, and needs no extra query in the session of a program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ const ENDINGS: &str = "commit end rollback abort discard";
 const SESSION_COMMANDS: &str =
     "begin start savepoint release set reset show deallocate use notify unlisten";
 
-/// The words that give one of those a wider effect.
+/// The words that make one of the `SESSION_COMMANDS` affect more than its own session, or depend on
+/// other sessions, as in `SET GLOBAL` or `SHOW STATUS`.
 const WIDER_WORDS: &str = "constraints global persist persist_only password status engine create \
     index indexes keys master replica slave logs alter drop truncate analyze";
 
@@ -85,7 +87,8 @@ pub(super) enum Level {
 impl Level {
     fn of(tokens: &[Token]) -> Level {
         let level = |(at, token): (usize, &Token)| match token.word() {
-            // The system columns show the uncommitted work of others.
+            // Reading the system columns `xmax` and `ctid` counts too, because they reveal the
+            // uncommitted work of other sessions.
             Some("update" | "delete" | "merge" | "share" | "xmax" | "ctid") => Level::Change,
             Some("replace") if tokens.get(at + 1) != Some(&Symbol('(')) => Level::Change,
             Some("insert" | "copy") => Level::Insert,
@@ -96,38 +99,47 @@ impl Level {
     }
 }
 
-/// SQL that runs on behalf of a statement, with what it does to the tables that it names.
+/// The tokens of SQL that a statement runs indirectly, such as a view definition or a trigger body,
+/// with the kind of access that this SQL has to the tables that it names.
 type Definition = (Vec<Token>, Level);
 
-/// All objects that have the same folded name.
+/// What the catalog says about one name. The name is in lowercase and has no schema, so an entry
+/// combines all tables, views, functions and other objects that share it.
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     pub(super) tables: u32,
-    /// The `FROM` item of the table, if its rows can be told apart.
+    /// The name of the table as it is written in a `FROM` clause. It is set only if accesses to the
+    /// table can be tracked row by row, which requires a plain table that shares its name with no
+    /// other table, view or function.
     pub(super) item: Option<String>,
     pub(super) columns: BTreeMap<Arc<str>, KeyType>,
-    /// The columns on which a unique or exclusion constraint depends, and those that identify a row.
+    /// `keys` has the columns on which a unique or exclusion constraint depends. `identifiers` has
+    /// those of them that are unique by themselves, so that one value identifies one row.
     keys: BTreeSet<Arc<str>>,
     identifiers: BTreeSet<Arc<str>>,
     is_sequence: bool,
     is_opaque: bool,
     is_opaque_call: bool,
-    /// The settings that its code, or that of its triggers, may change.
+    /// The session settings, such as timeouts, that this function or the triggers of this table may
+    /// change.
     settings: Settings,
-    /// The definitions to which a write passes through, as it does for a view.
+    /// The definitions of the views with this name, and the tables that are related to it by
+    /// inheritance. A write to this name is also a write to the tables that they mention.
     pub(super) views: Vec<Definition>,
     pub(super) on_use: Vec<Definition>,
     pub(super) on_write: Vec<Definition>,
     parents: Vec<Arc<str>>,
-    /// The tables that refer to it, each with whether a change cascades to it.
+    /// The tables that have a foreign key to this table, each with whether an update or a delete
+    /// here can change its rows, as with `ON DELETE CASCADE`.
     pub(super) children: Vec<(Arc<str>, bool)>,
 }
 
 /// The possible effects of a request, such as the tables that it writes.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
-    /// Its accesses, apart from those of ending a transaction. If it is global, the request may also
-    /// have changed the meaning of later ones.
+    /// What the request reads and writes, not counting the commit or rollback that it may include.
+    /// If the footprint is global, the effects are unknown. The request may then also have changed
+    /// the schema or a setting on which the analysis of later requests depends.
     pub(super) footprint: Footprint,
     /// The tables that it reads.
     pub(super) read: BTreeSet<Arc<str>>,
@@ -136,13 +148,17 @@ pub(super) struct Effects {
     /// Whether it takes locks that last until the end of the transaction.
     pub(super) takes_locks: bool,
     pub(super) may_end_transaction: bool,
-    /// Whether it continues an earlier query of its transaction.
+    /// Whether the request continues an earlier query of its transaction, as `FETCH` from a cursor
+    /// does.
     pub(super) fetches: bool,
     pub(super) may_take_snapshot: bool,
-    /// Whether it is one query, which on MySQL returns a row only if it has read a table.
+    /// Whether the result shows that the transaction has taken its snapshot. On PostgreSQL, that is
+    /// true of any single query or write. On MySQL, it must be a simple nonlocking query of a
+    /// table, and must also return a row.
     pub(super) shows_snapshot: bool,
     pub(super) roles: Roles,
-    /// The tables of which it uses only the row with a given key, whose order is then of no concern.
+    /// The tables in which the request uses only one row, which it selects by a unique key. The
+    /// physical order of the rows in these tables cannot affect its result.
     pub(super) pinned: BTreeSet<Arc<str>>,
     /// The settings that its functions and triggers may change.
     pub(super) settings: Settings,
@@ -154,7 +170,8 @@ pub(super) struct Effects {
 pub(super) struct Catalog {
     dialect: Dialect,
     pub(super) entries: BTreeMap<Arc<str>, Entry>,
-    /// Whether any statement can run code that it does not name.
+    /// Whether the effects of statements cannot be determined at all. For example, a user-defined
+    /// operator or cast lets any statement call a function without naming it.
     pub(super) is_opaque: bool,
 }
 
@@ -187,9 +204,10 @@ impl Catalog {
     fn add_row(&mut self, row: &[Value]) {
         match [0, 1, 2].map(|at| row[at].as_str()) {
             [Some(kind), Some(name), Some(text)] => self.add(kind, fold(name).into(), text),
-            // The user may not see the definition.
+            // The definition is null if the database user lacks the privilege to see it.
             [Some(_), Some(name), None] => self.add("opaque", fold(name).into(), ""),
-            // Leaving out a fact would make statements look independent.
+            // The row cannot be interpreted. Ignoring it could make conflicting statements look
+            // independent, so the whole catalog counts as unknown.
             _ => self.is_opaque = true,
         }
     }
@@ -234,7 +252,7 @@ impl Catalog {
                 parent.children.push((name, kind == "cascade"));
             }
             "view" | "body" | "trigger" | "expression" | "write" => {
-                // A definition that the user may not see is empty.
+                // A definition is empty if the database user lacks the privilege to see it.
                 let Some(mut tokens) = tokens.filter(|tokens| !tokens.is_empty()) else {
                     entry.is_opaque = true;
                     return;
@@ -244,7 +262,9 @@ impl Catalog {
                     entry.settings.read(text, &[], self.dialect);
                 }
                 entry.is_opaque |= is_code && mentions(&tokens, OPAQUE_IN_BODY);
-                // This is the attribute of a column, which its table covers.
+                // In a column definition, `auto_increment` is only an attribute, and the write to
+                // the table already accounts for it. Remove it so that it is not mistaken for the
+                // name in `OPAQUE_ON_MYSQL`.
                 tokens.retain(|token| kind != "write" || !token.is("auto_increment"));
                 let level = Level::of(&tokens);
                 match kind {
@@ -259,8 +279,9 @@ impl Catalog {
         }
     }
 
-    /// Returns the effects of any number of statements. `reads_lock` says whether MySQL's plain
-    /// reads take locks or see uncommitted rows.
+    /// Returns the combined effects of the statements in `sql`. `reads_lock` says whether plain
+    /// reads on MySQL take locks or see uncommitted rows, as they do at SERIALIZABLE and READ
+    /// UNCOMMITTED.
     pub(super) fn effects(&self, sql: &str, args: &[Value], reads_lock: bool) -> Effects {
         let mut effects = Effects::default();
         let Some(tokens) = tokenize(sql, self.dialect) else {
@@ -311,8 +332,8 @@ impl Catalog {
     }
 
     /// Returns the effects of an `UPDATE` that finds one row by its key, changes no key and runs no
-    /// code that uses a table. It takes the lock `FOR NO KEY UPDATE` on that row, for which the check
-    /// of a foreign key does not wait (PostgreSQL manual, "Row-Level Locks").
+    /// code that uses a table. It takes the lock `FOR NO KEY UPDATE` on that row, for which the
+    /// check of a foreign key does not wait (PostgreSQL manual, "Row-Level Locks").
     fn row_update(&self, tokens: &[Token], args: &[Value]) -> Option<Effects> {
         let (name, assignments, filter) = split_update(tokens)?;
         let (table, entry) = self.entries.get_key_value(&*fold(name))?;
@@ -325,7 +346,9 @@ impl Catalog {
             .iter()
             .filter(|token| token.name() != Some(name));
         self.add_names(&Vec::from_iter(others.cloned()), Level::Read, &mut effects);
-        // An update evaluates no default, and the definition of a trigger names its table.
+        // Check the code that a write runs implicitly. An update that gets here evaluates no column
+        // default, so other effects of defaults do not matter. The definition of a trigger names
+        // its own table, so a table with a trigger fails the test below.
         for (tokens, level) in &entry.on_write {
             self.add_names(tokens, *level, &mut implicit);
         }
@@ -370,7 +393,8 @@ impl Catalog {
             effects.fetches = true;
             effects.may_take_snapshot = true;
         } else if is_among(command, QUERIES) || (is_postgres && command == "declare") {
-            // The commit runs the rest of a cursor that outlasts it.
+            // For a cursor `WITH HOLD`, the commit runs the rest of the query. Treating it as a
+            // locking statement makes the commit repeat its accesses.
             effects.takes_locks |= command == "declare";
             let creates_table = is_postgres && has("into") && !has("insert merge");
             effects.footprint.is_global |= creates_table;
@@ -391,7 +415,8 @@ impl Catalog {
             effects.may_end_transaction = true;
             effects.footprint.is_global |= has("prepared");
         } else if is_among(command, SESSION_COMMANDS) || (command == "do" && !is_postgres) {
-            // Without standard strings, the tokens of later statements would be wrong.
+            // These settings change how backslashes in strings are read, so later statements would
+            // be tokenized incorrectly.
             let changes_syntax = has_value(tokens, "no_backslash_escapes")
                 || (has("standard_conforming_strings") && has_value(tokens, "off false no 0"));
             let hides_level = command == "set"
@@ -433,7 +458,8 @@ impl Catalog {
                 effects.footprint.write(Object::NamedLocks);
                 effects.takes_locks = true;
             } else if is_among(&name, CLOCK_FUNCTIONS) {
-                // Two readings of the clock reveal their order.
+                // This counts as a write, because the timestamps that two statements read show
+                // which ran first.
                 effects.footprint.write(Object::Clock);
             } else if self.is_postgres() && is_call && is_among(&name, "nextval setval") {
                 self.add_sequence(&tokens[at + 2..], effects);

@@ -12,7 +12,8 @@ use rowlock_model::sql_text::{fold, top_level};
 
 use crate::search::run::Pattern;
 
-/// The types whose values are equal exactly if their output is.
+/// The column types for which two values are equal if and only if their text forms are. Only such
+/// columns are used to tell rows apart.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum KeyType {
     Integer,
@@ -21,7 +22,8 @@ pub(super) enum KeyType {
 }
 
 impl KeyType {
-    /// Returns the output form of a constant, if it is certain.
+    /// Returns the text that the server would print for a constant of this type, such as `1` for
+    /// `01`. Returns `None` if it is not certain which stored values the constant equals.
     pub(super) fn normalize(self, text: &str) -> Option<Arc<str>> {
         let is_uuid_part = |(at, c): (usize, char)| match at {
             8 | 13 | 18 | 23 => c == '-',
@@ -29,7 +31,8 @@ impl KeyType {
         };
         match self {
             KeyType::Integer => Some(text.parse::<i64>().ok()?.to_string().into()),
-            // A comparison as `character` ignores trailing spaces, and clients have other encodings.
+            // A comparison as `character` ignores trailing spaces, and the client may use another
+            // encoding for non-ASCII text.
             KeyType::Text => (text.is_ascii() && !text.ends_with(' ')).then(|| text.into()),
             KeyType::Uuid => (text.len() == 36 && text.char_indices().all(is_uuid_part))
                 .then(|| text.to_ascii_lowercase().into()),
@@ -99,8 +102,8 @@ pub(super) fn rows_read(
     ))
 }
 
-/// Divides an `UPDATE` of one table without subqueries into the table, the `SET` clause and the rest
-/// after `WHERE`.
+/// Divides an `UPDATE` of one table without subqueries into the table, the `SET` clause and the
+/// rest after `WHERE`.
 pub(super) fn split_update(tokens: &[Token]) -> Option<(&str, &[Token], &[Token])> {
     let [command, table, set, rest @ ..] = tokens else {
         return None;
@@ -118,7 +121,9 @@ pub(super) fn split_update(tokens: &[Token]) -> Option<(&str, &[Token], &[Token]
     (!filter.contains(&Symbol('/'))).then_some((table.name()?, &rest[..start], filter))
 }
 
-/// Returns the conditions on the table `qualifier` in `rest`, which follows `WHERE`.
+/// Returns the `column = constant` conditions that a `WHERE` clause places on the table with the
+/// name or alias `qualifier`. `rest` has the tokens after `WHERE`. Unqualified columns count only
+/// if `is_alone` says that the statement has no other table.
 pub(super) fn conditions(
     rest: &[Token],
     qualifier: &str,
@@ -140,7 +145,8 @@ pub(super) fn conditions(
     pattern
 }
 
-/// Returns some conditions that follow from `condition`.
+/// Splits `condition` at its `AND` operators, and returns parts that must each be true if it is. A
+/// part with `OR`, `BETWEEN` or `CASE` at its top level is omitted.
 fn conjuncts(condition: &[Token]) -> Vec<&[Token]> {
     let outer = Vec::from_iter(top_level(condition));
     if let ([], [Symbol('('), inner @ .., Symbol(')')]) = (&outer[..], condition) {

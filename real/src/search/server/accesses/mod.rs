@@ -1,8 +1,9 @@
 //! Finds the tables and the rows that the steps of a run access.
 //!
-//! The [`Tracker`] gives each step a [`Footprint`](crate::search::run::Footprint), from the names that its
-//! statements contain and the rows that it commits. Steps whose footprints do not conflict commute, so a
-//! search need not run both of their orders.
+//! The [`Tracker`] gives each step a [`Footprint`](crate::search::run::Footprint), which lists what
+//! the step reads and writes. It is derived from the names in the step's statements and from the
+//! rows that the step commits. If the footprints of two steps do not conflict, both of their orders
+//! have the same result, so a search runs only one.
 
 mod catalog;
 mod filter;

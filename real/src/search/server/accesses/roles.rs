@@ -1,10 +1,12 @@
 //! Finds the statements that can race with another process while they run.
 //!
-//! A server runs each statement as a whole. That hides nothing in a transaction block, whose commit is
-//! a step of its own, or for a write that depends only on the rows that it locks. But if a statement
-//! queries a table, writes, and commits, another process can act between its query and its commit.
-//! That can matter only if each of the two writes a table that the other depends on. Another process
-//! can also act between two table locks of a statement, if they are strong enough to make it wait.
+//! The proxy cannot pause a statement in the middle. That hides no race in a transaction block,
+//! whose commit is a step of its own, or for a write that depends only on the rows that it locks.
+//! But if one statement queries a table, writes and commits, another process can act between its
+//! query and its commit. That can matter only if each of the two processes writes a table that the
+//! other depends on. Another process can also act between two table locks of one statement, if they
+//! are strong enough to block it. The search cannot explore these races, so it reports them as not
+//! covered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use super::catalog::Catalog;
 /// The kind of access of a statement to a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
-    /// The name only occurs in it.
+    /// The name occurs in the statement, but not in a position that reads or writes a table.
     #[default]
     Named,
     Query,
@@ -31,7 +33,8 @@ enum Role {
     Change,
 }
 
-/// The tables that some statements use, each with its roles.
+/// The tables that some statements use, each with the ways in which they use it, such as querying
+/// or inserting.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roles(BTreeSet<(Arc<str>, Role)>);
 
@@ -40,7 +43,8 @@ impl Roles {
         self.0.extend(other.0.iter().cloned());
     }
 
-    /// Returns the names of all that the statements do more with than insert into.
+    /// Returns the names of the tables and other objects that the statements use in any way other
+    /// than inserting into them. The statements may scan those tables.
     pub(super) fn scanned(&self) -> impl Iterator<Item = &Arc<str>> {
         self.0
             .iter()
@@ -53,11 +57,16 @@ impl Roles {
             .any(|role| self.0.contains(&(Arc::clone(table), *role)))
     }
 
-    /// Returns a table that a statement with these roles reads, if it can race with `other`.
+    /// Checks whether a single statement with these accesses can race, in the middle of its
+    /// execution, with a process that has the accesses `other`. That requires that `other` writes a
+    /// table that the statement reads, and also depends on a table that the statement writes.
+    /// Returns the table that the statement reads.
     pub(super) fn race_with(&self, other: &Roles) -> Option<&Arc<str>> {
         use Role::{Change, Insert, Lock, Query, Upsert};
         let tables = || self.0.iter().map(|(table, _)| table);
-        // A row that is not found cannot be locked, which matters if it is then inserted.
+        // A locking read or an update normally protects what it has read. But a row that does not
+        // exist cannot be locked, so these count as unprotected reads if the statement also inserts
+        // into that table.
         let reads =
             |t| self.has(t, &[Query]) || (self.has(t, &[Lock, Change]) && self.has(t, &[Insert]));
         let is_observed =
@@ -67,8 +76,9 @@ impl Roles {
     }
 }
 
-/// Returns whether a statement can keep other sessions' writes out of several tables or indexes, or
-/// strengthen such a lock. A new object that refers to no other table takes one lock at most.
+/// Returns whether a statement may take several table or index locks that block the writes of other
+/// sessions, or upgrade such a lock. Another session can act between those locks. A `CREATE` that
+/// refers to no other table takes at most one such lock, so it does not count.
 pub(super) fn takes_strong_locks(statement: &Statement<'_>) -> bool {
     if statement.is(0, &["create"]) {
         let links = ["references", "partition", "inherits", "replace"];
@@ -83,7 +93,9 @@ pub(super) fn takes_strong_locks(statement: &Statement<'_>) -> bool {
         || statement.is(0, &["truncate", "lock", "cluster", "refresh", "optimize"])
 }
 
-/// Returns each name in some SQL with the role that it has if it is a table.
+/// Returns each identifier in some SQL with the kind of access that its position implies, on the
+/// assumption that it names a table. For example, a name after `FROM` is queried. The caller
+/// discards the names that are not in the catalog.
 fn scan(tokens: &[Token]) -> Vec<(&str, Role)> {
     let word = |at: usize, back: usize| tokens[at.checked_sub(back)?].word();
     let mut names: Vec<(&str, Role)> = Vec::new();
@@ -146,9 +158,11 @@ fn scan(tokens: &[Token]) -> Vec<(&str, Role)> {
 }
 
 impl Catalog {
-    /// Adds the roles of a statement, and of the code that it runs.
+    /// Adds to `roles` the tables that a statement uses and how it uses them, including the uses by
+    /// the views, functions and triggers that it runs.
     pub(super) fn add_roles(&self, tokens: &[Token], roles: &mut Roles) {
-        // The code of these is not in the catalog.
+        // The code that `EXECUTE` and `DO` run is not in the catalog, so assume that it queries and
+        // changes every table.
         let is_unknown = |t: &Token| t.is("execute") || (t.is("do") && self.is_postgres());
         if tokens.first().is_some_and(is_unknown) {
             for (name, _) in self.entries.iter().filter(|(_, entry)| entry.tables > 0) {
@@ -157,7 +171,7 @@ impl Catalog {
                     .extend([Role::Query, Role::Change].map(|role| (Arc::clone(name), role)));
             }
         }
-        // The definition of a trigger lists commands without running them.
+        // A `CREATE TRIGGER` contains words such as `UPDATE` without running those commands.
         let is_definition = tokens.first().is_some_and(|token| token.is("create"));
         for (name, role) in scan(tokens) {
             self.add_role(name, if is_definition { Role::Named } else { role }, roles);

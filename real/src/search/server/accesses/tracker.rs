@@ -1,4 +1,5 @@
-//! Collects the footprint of each step of a run.
+//! Collects the *footprint* of each step of a run: the tables, rows and locks that it reads and
+//! writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::proxy::listener::Listener;
 use crate::proxy::request::Request;
 use crate::search::run::{Footprint, Move, Object, Pattern, Reach, Step};
 
-/// The size of the largest table whose rows are told apart.
+/// The maximum number of rows in a table whose changes are tracked row by row. A commit to a larger
+/// table counts as writing all of it.
 const MAX_ROWS: usize = 2_000;
 
 /// The number of row versions above which a commit counts as writing the whole table.
@@ -38,7 +40,8 @@ pub(in crate::search) struct Analysis {
 }
 
 impl Analysis {
-    /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
+    /// Reads the catalog of the initial state. Returns `None` if the accesses of statements cannot
+    /// be determined reliably, so that all steps must be assumed to conflict.
     pub(in crate::search) fn new(session: &mut DbSession, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database)?;
         let mut watched = Footprint::default();
@@ -95,21 +98,26 @@ struct Session {
     may_take_snapshot: bool,
     shows_snapshot: bool,
     has_snapshot: bool,
-    /// The accesses of all its statements, which a suspended portal can repeat.
+    /// The accesses of all statements of the transaction so far. A request that fetches more rows
+    /// from a cursor or a suspended portal can repeat any of them.
     accessed: Footprint,
-    /// The accesses of its locking statements. Its end repeats them, because it releases their locks
-    /// and runs their deferred constraints and triggers.
+    /// The accesses of the transaction's statements that take locks. They also count as accesses of
+    /// the step that ends the transaction, because that step releases the locks and runs deferred
+    /// constraints and triggers.
     held: Footprint,
     written: BTreeSet<Arc<str>>,
     /// Whether it may hold a named lock that outlasts transactions.
     has_named_lock: bool,
-    /// The numbers of the steps in which it may have started.
+    /// The numbers of the steps in which the current transaction may have started. If it later uses
+    /// `now()`, those steps have read the clock.
     starts: Vec<usize>,
-    /// The roles of the running request, if it has started outside a transaction.
+    /// How the running request uses each table, if the request has started outside a transaction
+    /// block, and so may be a whole transaction.
     roles: Option<Roles>,
 }
 
-/// The committed row versions of a table, by their physical identities.
+/// The committed row versions of a table. The key is the `xmin` and `ctid` of a version, and the
+/// value has its integer, text and UUID columns.
 type Versions = BTreeMap<String, Pattern>;
 
 /// The accesses of one run.
@@ -132,13 +140,16 @@ pub(in crate::search) struct Tracker {
     timed_steps: BTreeSet<usize>,
     /// The accesses of all statements of each process.
     totals: BTreeMap<usize, Footprint>,
-    /// The roles of all statements of each process.
+    /// How the statements of each process have used each table, by the index of the process.
     roles: BTreeMap<usize, Roles>,
-    /// The process and the roles of each request that was a whole transaction.
+    /// For each request that was a whole transaction, the index of its process and how it has used
+    /// each table.
     autocommits: Vec<(usize, Roles)>,
-    /// The processes that have updated single rows of each table.
+    /// For each table, the processes that have updated a single row of it by a unique key.
     updaters: BTreeMap<Arc<str>, BTreeSet<usize>>,
-    /// The tables that were scanned after several had, which can show the order of the updates.
+    /// The tables that a statement has scanned after several processes had updated single rows of
+    /// them. An update moves a row physically, so the order of the scanned rows can reveal the
+    /// order of the updates.
     scanned: BTreeSet<Arc<str>>,
 }
 
@@ -182,12 +193,16 @@ impl Tracker {
         self.is_lost || self.scanned.contains(table) || self.analysis.checked.contains(table)
     }
 
-    /// Returns whether several processes have updated rows of a table, whose order nothing has seen.
+    /// Returns whether several processes have updated single rows of a table, and no statement or
+    /// property has scanned it since. The search treats such updates as independent, although the
+    /// physical order of the rows depends on which came first.
     pub(in crate::search) fn hides_order(&self, table: &str) -> bool {
         self.updaters.get(table).is_some_and(|all| all.len() > 1) && !self.shows_order(table)
     }
 
-    /// Adds the accesses that were not known until a later step of the run.
+    /// Adds accesses to the steps of a finished run that only became known in later steps. The
+    /// start of a transaction has read the clock if the transaction later used `now()`. Updates of
+    /// different rows conflict if a later scan could see their order.
     pub(in crate::search) fn complete(&self, steps: &mut [Step]) {
         for (number, step) in (1..).zip(steps) {
             if self.timed_steps.contains(&number) {
@@ -256,8 +271,9 @@ fn message_kinds(request: &Request) -> Vec<u8> {
 }
 
 impl Listener for Tracker {
-    /// Adds the accesses of a request. The server must not have it yet, because this reads the rows
-    /// that it may replace.
+    /// Adds the accesses of a request to the current step. This must be called before the request
+    /// is sent to the server, because it reads the old rows of the tables that the request may
+    /// write.
     fn on_request(&mut self, run: &mut Execution<'_>, at: usize, request: &Request) {
         let connection = &mut run.connections[at];
         if let Some(statement) = &request.statement {
@@ -288,7 +304,8 @@ impl Listener for Tracker {
             || request.statement.as_ref().is_some_and(|s| s.sql.is_empty());
         let is_unreadable = is_postgres && is_empty && std::str::from_utf8(&request.bytes).is_err();
         self.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
-        // The copies depend on the types of their columns, so `DROP TYPE` would fail.
+        // The statement may change the schema, so drop the saved copies of the tables first. They
+        // depend on the types of their columns, and would make a `DROP TYPE` fail.
         if self.is_lost
             && let Some(saved) = run.saved.take()
         {
@@ -381,7 +398,8 @@ impl Listener for Tracker {
 }
 
 impl Tracker {
-    /// Returns whether the running request of a connection may take a snapshot for later statements.
+    /// Returns whether the running request of a connection may take a snapshot for later
+    /// statements.
     fn may_take_snapshot(&self, run: &Execution<'_>, at: usize) -> bool {
         let connection = &run.connections[at];
         let session = self.sessions.get(&at);
@@ -427,7 +445,8 @@ impl Tracker {
         let mut step = std::mem::take(&mut self.step);
         let analysis = &self.analysis;
         let mut processes = std::mem::take(&mut self.processes);
-        // What a timer does belongs to the previous step.
+        // A call without a move follows the firing of a timer. That work belongs to the previous
+        // step, so the number does not advance.
         self.number += usize::from(chosen.is_some() || self.number == 0);
         step.is_global |= self.is_lost || matches!(chosen, None | Some(Move::Local(_)));
         // A blocked statement may have advanced to another lock, which no reply shows.
@@ -476,12 +495,14 @@ impl Tracker {
 }
 
 impl Execution<'_> {
-    /// Returns the accesses of the steps, if they are recorded.
+    /// Returns the tracker that records what each step reads and writes, if this run has one.
     pub(in crate::search) fn tracker(&self) -> Option<&Tracker> {
         self.listeners.get()
     }
 
-    /// Describes a statement of the run that could race with another while it runs, if there is one.
+    /// Describes a statement of the run that could race with another process in the middle of its
+    /// execution, if there is one. The proxy cannot pause a statement, so the search does not cover
+    /// that race.
     pub(in crate::search) fn inner_race(&self) -> Option<String> {
         // SQLite has one lock for the whole database.
         if self.file.is_some() {
@@ -525,15 +546,19 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns the footprint of the step that `chosen` has started, and the processes that have taken
-    /// part in it. Without a move, it is the start of the run.
+    /// Ends the step that the move `chosen` has started. Returns what the step has read and
+    /// written, and the indexes of the processes that have taken part in it. `chosen` is `None` at
+    /// the start of the run and after a timer has fired. Without a tracker, the step conflicts with
+    /// every other.
     pub(in crate::search) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
         self.with_listener(|tracker: &mut Tracker, run| tracker.take_step(run, chosen))
             .unwrap_or_else(|| (Footprint::global(), Vec::new()))
     }
 }
 
-/// Returns the old and the new version of each row that differs between two readings of a table.
+/// Returns the old and the new version of each row that differs between two readings of a table. If
+/// a reading is missing or too many rows have changed, it returns one empty pattern, which means
+/// all rows.
 fn changed_rows(readings: Option<(&Versions, &Versions)>) -> Vec<Pattern> {
     let Some((old, new)) = readings else {
         return vec![Pattern::new()];

@@ -10,7 +10,8 @@ use rowlock_oracle::without;
 use super::{Sent, Tracer, Watched, query_rows};
 use crate::client::DbSession;
 
-/// The number of rows of a table above which the locks of a statement count as unknown.
+/// If a statement locks more rows of a table than this, its locks on that table are treated as
+/// unknown.
 const MAX_LOCKS: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +29,9 @@ pub(super) fn victim(events: &[Event]) -> Option<usize> {
 }
 
 impl Watched {
-    /// Returns the locks that other sessions than `session` hold on `rows`, which are all of them.
+    /// Returns the row locks that other sessions hold on this table. `rows` must be all its rows.
+    /// The locked ones are those that a `SKIP LOCKED` query in `session` omits. Returns `None` if a
+    /// query fails or there are too many locks.
     pub(super) fn locks(
         &self,
         rows: &[Row],
@@ -75,7 +78,9 @@ fn entry(connection: usize, lock: &RowLock, is_granted: bool) -> LockEntry {
     }
 }
 
-/// Returns the one lock of a waiting statement that a session keeps it from getting.
+/// Returns the row lock for which the statement `sent` waits because the session `blocker` has a
+/// conflicting one. `held` lists the granted locks with their sessions. Returns `None` unless there
+/// is exactly one best candidate.
 fn contested<'a>(
     sent: &'a Sent,
     blocker: usize,
@@ -90,7 +95,9 @@ fn contested<'a>(
             })
         }))
     };
-    // The lock of a foreign key on PostgreSQL counts as shared, but blocks only some updates.
+    // Prefer a conflict between two exclusive locks. On PostgreSQL, the lock that a foreign key
+    // check takes appears as shared, but blocks only some updates, so a conflict with a shared lock
+    // may not be real.
     match (&conflicting(2)[..], &conflicting(1)[..]) {
         ([only], _) | ([], [only]) => Some(only),
         _ => None,
@@ -98,8 +105,10 @@ fn contested<'a>(
 }
 
 impl Tracer {
-    /// Adds the row locks and the waits after a number of steps to a `state` that has the table locks. If
-    /// `closer` is set, the next step closes a cycle of waits, and is included up to that point.
+    /// Takes a `state` that has the table locks after the first `steps` events, and adds the row
+    /// locks and the waits at that point. `closer` is the index of the next event if that event
+    /// completes a deadlock cycle. Its statement is then included as waiting, as it was just before
+    /// the server broke the deadlock.
     fn lock_state(
         &self,
         events: &[Event],
@@ -143,7 +152,9 @@ impl Tracer {
                     lock.session == Some(*blocker) && lock.is_granted && conflicts
                 });
                 let blocks = match named {
-                    // A cycle leads to a session that was already waiting.
+                    // The server did not report a blocker for the statement that completed the
+                    // deadlock. It must have waited for a session that was already waiting, and
+                    // there is only one.
                     [] if Some(sent.start) == closer && earlier_waiters.len() == 1 => {
                         earlier_waiters[0] == other
                     }
@@ -175,14 +186,18 @@ impl Tracer {
         state
     }
 
-    /// Returns the step that has closed the last cycle of waits.
+    /// Returns the index of the event whose statement completed the last deadlock cycle. It is the
+    /// last statement that was sent before the server aborted the victim or a timeout ended the
+    /// cycle.
     pub(super) fn closer(&self, events: &[Event]) -> Option<usize> {
         let starts = |event: &Event| matches!(event.choice, Choice::Step(..));
         let victim = victim(events).or(self.timed_out)?;
         events[..=victim].iter().rposition(starts)
     }
 
-    /// Returns the states up to the last deadlock, or all if the waits at the end matter.
+    /// Returns the locks and waits after each number of events, starting with 0. If the violation
+    /// is that statements wait forever, this covers the whole run. Otherwise it ends with the cycle
+    /// of the last deadlock, and is empty if there was no deadlock.
     pub(super) fn lock_states(&self, events: &[Event]) -> Vec<ServerState> {
         let state = |steps| self.lock_state(events, steps, None, self.table_state(steps));
         if self.property_input == ObservedInput::Waits {
@@ -195,7 +210,9 @@ impl Tracer {
         tables.locks.extend(self.closing_request.clone());
         let cycle = self.lock_state(events, closer, Some(closer), tables);
         let mut states = Vec::from_iter((0..=closer).map(state));
-        // A cycle with a request for a table and an unknown one would pass for a refused upgrade.
+        // If the lock behind one wait of the cycle is unknown, omit the pending table lock requests
+        // from the state before it. With only those visible, the explanation could mistake the
+        // deadlock for a failed lock upgrade.
         if cycle.waits.iter().any(|edge| edge.object.is_empty()) {
             let requests = &mut states[closer].locks;
             requests.retain(|lock| lock.is_granted || TableLockMode::of(lock).is_none());

@@ -1,10 +1,13 @@
-//! Observes what the statements of a counterexample read, write and lock, so that it can be explained.
+//! Observes what the statements of a counterexample read, write and lock, so that it can be
+//! explained.
 //!
-//! A server traces none of this, so it is found by experiment. The counterexample runs once more, and
-//! a session of the proxy keeps a snapshot after each commit. The snapshots show the changed rows, and
-//! a query depends on a commit if it has different results before and after it (`rows`). After a
-//! reset, each writing statement runs alone, which shows what it assigns and what it locks (`locks`).
-//! PostgreSQL also lists its table locks (`table_locks`). Whatever these experiments leave open is omitted.
+//! A server does not report any of this, so it is found by experiment. The counterexample runs once
+//! more, and the proxy opens a session that keeps a snapshot after each commit. Comparing the
+//! snapshots shows the changed rows. A query depends on a commit if it has different results in the
+//! snapshots before and after that commit (see `rows`). After the database is reset, each writing
+//! statement runs alone, which shows what it assigns and what it locks (see `locks`). PostgreSQL
+//! also lists its table locks (see `table_locks`). Anything that these experiments cannot determine
+//! is omitted from the explanation.
 
 mod locks;
 mod rows;
@@ -50,17 +53,20 @@ struct Sent {
     start: usize,
     end: Option<usize>,
     statement: Statement,
-    /// See [`Request::standalone`].
+    /// The protocol messages that run the statement in another session. See
+    /// [`Request::standalone`].
     standalone: Vec<u8>,
     reach: Reach,
     result: BatchResult,
     has_matched: bool,
-    /// The index of the last snapshot that it can have seen.
+    /// The index, in [`Tracer::snapshots`], of the latest committed state that the statement can
+    /// have seen.
     snapshot: usize,
     ending: Option<Ending>,
-    /// Its rows in each snapshot, if it is a query that can be repeated.
+    /// The rows that the statement returns in each of the tracer's snapshots, if it is a query that
+    /// can be repeated.
     results: Option<Vec<Vec<Row>>>,
-    /// Its writes if it runs alone.
+    /// The rows that the statement changes if it runs alone on the initial state of the database.
     alone: Vec<RowChange>,
     locks: Vec<locks::RowLock>,
 }
@@ -70,7 +76,8 @@ struct Sent {
 struct Ending {
     step: usize,
     is_commit: bool,
-    /// The index of the first snapshot that has its writes, if it has any.
+    /// The index, in [`Tracer::snapshots`], of the first snapshot that includes the writes of the
+    /// transaction. It is `None` if the transaction has committed no write.
     snapshot: Option<usize>,
 }
 
@@ -79,7 +86,7 @@ struct Ending {
 struct Watched {
     description: TableState,
     folded: Arc<str>,
-    /// Its `FROM` item.
+    /// The name of the table as it is written in a `FROM` clause.
     item: String,
     /// Its rows in each snapshot.
     states: Vec<Vec<Row>>,
@@ -91,24 +98,31 @@ pub(super) struct Tracer {
     analysis: Arc<Analysis>,
     dialect: Dialect,
     sent: Vec<Sent>,
-    /// The initial state, and the one after each commit. It is empty if one is missing.
+    /// Sessions that each keep a snapshot of the database open: one of the initial state, and one
+    /// after each commit that has written. The list is emptied if a snapshot cannot be taken or
+    /// there are too many.
     snapshots: Vec<DbSession>,
-    /// The number of transactions in the log of commits that have been seen.
+    /// The number of entries in the run's log of committed transactions that the tracer has already
+    /// processed.
     seen: usize,
-    /// The text of each line that was reported, with the step that led to it.
+    /// The text of each line that a program has reported to Rowlock, with the index of that
+    /// program's last step before it.
     reports: Vec<(Arc<str>, usize)>,
-    /// The property and the `per` value of each event, with the step that led to it.
+    /// Each occurrence of an event that a property counts. It has the index of the property, the
+    /// value by which the property groups its events (`per`, such as a job ID), and the index of
+    /// the last step of the process before the event.
     events: Vec<(usize, Option<Value>, usize)>,
     sessions: Vec<(SessionId, String)>,
     tables: Vec<Watched>,
     property_input: ObservedInput,
-    /// See [`Observed::failed`].
+    /// The label of the process whose failure is the violation, if any. See [`Observed::failed`].
     failed: Option<String>,
     /// The last step in which a timeout ended a cycle of waits.
     timed_out: Option<usize>,
     /// The table locks before each step that sends a request, and after the last step.
     table_locks: BTreeMap<usize, ServerState>,
-    /// The request for a table lock that has closed the last cycle of waits, if it is known.
+    /// The table lock that the statement which completed the last deadlock cycle was waiting for,
+    /// if that is known.
     closing_request: Option<LockEntry>,
     /// Whether every process has ended.
     is_finished: bool,
@@ -130,7 +144,8 @@ fn query_rows(session: &mut DbSession, item: &str, clause: &str) -> Option<Vec<R
 }
 
 impl Sent {
-    /// Returns whether it is one statement with one of these commands, and touches only its tables.
+    /// Returns whether the SQL is a single statement that begins with one of `commands`, and whose
+    /// effects are known to be limited to tables. For example, it takes no advisory lock.
     fn is_plain(&self, commands: &[&str], dialect: Dialect) -> bool {
         let sql = &*self.statement.sql;
         let first = sql_text::words(sql, dialect).next().unwrap_or_default();
@@ -232,8 +247,10 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends the observation of a run and evaluates its snapshots. `property` is that of its last breach,
-    /// and `failed` is the process whose failure has been reported.
+    /// Ends the tracing of a run, and reads the tables and repeats the queries in the saved
+    /// snapshots. `property` is the last property that the run has violated, and `failed` is the
+    /// index of the process whose failure has been reported. Returns `None` if the run was not
+    /// traced, or if its tables cannot be listed.
     pub(super) fn finish_tracing(
         &mut self,
         case: &Case,
@@ -417,7 +434,8 @@ impl Tracer {
         }
     }
 
-    /// Returns whether a statement shares a table with one of another session, and either writes it.
+    /// Returns whether a statement of another session uses one of the same tables as `sent`, and at
+    /// least one of the two statements writes that table.
     fn has_conflict(&self, sent: &Sent) -> bool {
         self.sent.iter().any(|other| {
             let ours = &sent.reach;
@@ -428,7 +446,8 @@ impl Tracer {
         })
     }
 
-    /// Runs each query whose tables another session writes in every snapshot.
+    /// Repeats, in every saved snapshot, each query that shares a table with a write of another
+    /// session. The results show which commits change what the query returns.
     fn repeat_queries(&mut self, interrupt: Interrupt<'_>) {
         for at in 0..self.sent.len() {
             let sent = &self.sent[at];
@@ -449,8 +468,9 @@ impl Tracer {
         }
     }
 
-    /// Runs each statement that writes or locks a shared table in a transaction that is rolled back.
-    /// The database must be in its initial state.
+    /// Finds out which rows each statement changes and locks, by running it alone in a transaction
+    /// that is then rolled back. This is done for the writing and locking statements that share a
+    /// table with another session. The database must be in its initial state.
     fn run_alone(
         &mut self,
         database: &Database,
@@ -491,7 +511,8 @@ impl Tracer {
         Some(())
     }
 
-    /// Completes the observations. The database must be in its initial state.
+    /// Runs the remaining experiments, and returns the reads, writes and locks of the traced run.
+    /// The database must have been reset to its initial state.
     pub(super) fn conclude(
         mut self,
         database: &Database,
@@ -506,7 +527,9 @@ impl Tracer {
             statement.is_some_and(|s| matches!(s.kind, StatementKind::Protocol(_)))
         };
         local.extend((0..events.len()).filter(is_protocol));
-        // A read can be the fault although the write that it should have waited for is yet to come.
+        // Call a statement independent only if the run has finished. In a run that was stopped
+        // early, a read may be the cause of the violation although the write that it conflicts with
+        // has not been sent yet.
         let is_known = self.is_finished && !self.sent.iter().any(|sent| sent.reach.is_opaque);
         let is_independent =
             |sent: &&Sent| is_known && !sent.reach.read.is_empty() && !self.has_conflict(sent);

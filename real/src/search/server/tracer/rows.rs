@@ -17,7 +17,7 @@ struct Write<'a> {
     by: Option<&'a Sent>,
     /// The index of the first snapshot that has it.
     snapshot: usize,
-    /// The index of the first write to the same row.
+    /// Identifies the row: the index, in the list of all writes, of the first write to it.
     row: usize,
 }
 
@@ -42,8 +42,10 @@ impl Watched {
         a == b || (!self.description.key.is_empty() && self.key(a) == self.key(b))
     }
 
-    /// Returns the changes between two states, or `None` if it is open which rows were updated. Unless
-    /// `may_insert` is set, a row that has no key, or gets another one, is not taken for a new row.
+    /// Returns the inserts, updates and deletes that turn the rows `before` into the rows `after`.
+    /// Old and new versions are matched by primary key. If `may_insert` is false, a single removed
+    /// row and a single added row without a matching key are taken to be an update. Returns `None`
+    /// if it is ambiguous which rows were updated.
     fn changes(
         &self,
         table: u32,
@@ -74,8 +76,10 @@ impl Watched {
         Some(changes)
     }
 
-    /// Returns the changes of one statement in terms of the run's initial rows. A setup that has run
-    /// again may have stored other times.
+    /// Returns the changes that one statement has made when it ran alone, from the rows `before`
+    /// and `after` it. The setup may have run again since the traced run, and stored other
+    /// timestamps. The old rows and the unchanged columns are therefore replaced with those from
+    /// the initial state of the traced run.
     pub(super) fn changes_alone(
         &self,
         table: u32,
@@ -122,7 +126,7 @@ impl Sent {
     }
 }
 
-/// Returns the one of `writers` that has made a change.
+/// Returns the statement among `writers` that has made `change`, or `None` if that is ambiguous.
 fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Option<&'a Sent> {
     if let [only] = writers {
         return Some(only);
@@ -132,7 +136,9 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
         (_, None) => &[Verb::Delete],
         _ => &[Verb::Update],
     };
-    // How well a statement's change of the initial rows matches. New rows differ in generated values.
+    // Scores how well the changes that a statement makes when it runs alone match this change.
+    // Among updates of the same row, the latest statement wins. Inserted rows can differ in
+    // generated values, so the number of equal columns counts.
     let likeness = |sent: &Sent| {
         let changes = sent
             .alone
@@ -157,7 +163,9 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
     fitting.next().filter(|_| fitting.next().is_none())
 }
 
-/// Returns the updates in which a statement has stored the values that a row already had.
+/// Returns the updates in which a statement has stored the values that a row in `rows` already had.
+/// Comparing snapshots cannot show these, so they are inferred from what the statement assigns when
+/// it runs alone.
 fn equal_writes(table: &Watched, id: u32, sent: &Sent, rows: &[Row]) -> Vec<RowChange> {
     let changes = sent.alone.iter().filter(|change| change.table == id);
     let equal = changes.filter_map(|change| {
@@ -176,7 +184,10 @@ fn equal_writes(table: &Watched, id: u32, sent: &Sent, rows: &[Row]) -> Vec<RowC
     equal.collect()
 }
 
-/// Returns those of a commit's writes that explain why a query has different results before and after it.
+/// Given the `writes` of one commit, and the results of a query `before` and `after` that commit,
+/// returns the writes that account for the difference. If there are several, a write counts only if
+/// its values appear in the changed result rows. Returns nothing if more writes match than rows
+/// have changed.
 fn decisive<'a>(writes: Vec<&'a Write<'a>>, before: &[Row], after: &[Row]) -> Vec<&'a Write<'a>> {
     if writes.len() == 1 {
         return writes;
@@ -211,7 +222,8 @@ impl Tracer {
             && (sent.has_written() || !sent.has_command(Verb::is_write_or_copy))
     }
 
-    /// Appends the writes to a table. Returns whether the statement of each is known.
+    /// Appends the committed writes to `table` to `all`. Returns whether it is known for each of
+    /// them which statement has made it.
     fn add_writes<'a>(&'a self, id: u32, table: &Watched, all: &mut Vec<Write<'a>>) -> bool {
         let mut is_complete = true;
         let mut rows = table.states.first().cloned().unwrap_or_default();
@@ -226,7 +238,8 @@ impl Tracer {
             let Some(changes) = table.changes(id, [&rows, state], may_insert) else {
                 return false;
             };
-            // Two commits between two snapshots hide the versions between them.
+            // If two sessions have committed between two snapshots, the row versions between their
+            // commits are not visible, so the changes cannot be attributed.
             let is_single = writers
                 .iter()
                 .all(|s| s.connection == writers[0].connection);
@@ -280,8 +293,10 @@ impl Tracer {
         results.iter().rposition(|rows| are_same(rows, actual))
     }
 
-    /// Returns whether a query whose view is unknown may have told the session of `sent` about a write
-    /// before that session wrote the table.
+    /// Returns whether the session of `sent` may have seen `write` in a later query, before it
+    /// wrote to the same table itself. Only queries whose snapshot could not be determined count.
+    /// If so, the result of `sent` must not be blamed as a stale read, since the session may have
+    /// had fresh data.
     fn may_have_learned(&self, sent: &Sent, write: &Write<'_>) -> bool {
         let table = &self.tables[write.change.table as usize];
         let later = self.sent.iter();
@@ -297,7 +312,9 @@ impl Tracer {
             })
     }
 
-    /// Returns the reads of a query, apart from those of the tables in `unknown`.
+    /// Returns the row versions on which the result of the query `sent` depends, with the snapshot
+    /// that it has seen. Returns `None` if that snapshot is not known, or if the query reads one of
+    /// the `unknown` tables, whose writes could not all be attributed to statements.
     fn reads(
         &self,
         sent: &Sent,
@@ -337,7 +354,8 @@ impl Tracer {
         Some(tables.into_iter().map(read).collect())
     }
 
-    /// Returns the reads, the committed writes and the ends of the transactions, each with its step.
+    /// Returns the reads, the committed writes and the ends of the transactions, each with its
+    /// step.
     pub(super) fn accesses(&self) -> Vec<(usize, Access)> {
         let mut writes = Vec::new();
         let mut unknown = BTreeSet::new();

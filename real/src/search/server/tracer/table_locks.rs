@@ -1,7 +1,8 @@
 //! Observes PostgreSQL's table locks.
 //!
-//! `pg_locks` is read before each request. The server breaks a deadlock too soon for that to show the
-//! request that closes it, so the transaction of that statement runs once more, alone.
+//! `pg_locks` is read before each request. The server breaks a deadlock too quickly for that to
+//! show the lock request that completed the cycle. To find that request, the transaction of its
+//! statement is run once more, alone.
 
 use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::schedule::SessionId;
@@ -20,8 +21,9 @@ const LOCKS: &str = "\
     JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
     WHERE locktype = 'relation' AND relkind IN ('r', 'p', 'v', 'm', 'S')";
 
-/// Returns the table locks of the backends with the process IDs `pids`, whose positions are their sessions.
-/// The locks on one table are in the order of their modes, from the weakest up.
+/// Returns the table locks of the server processes with the IDs `pids`. The position of an ID in
+/// `pids` becomes the session ID of its locks. The locks on one table are sorted by mode, the
+/// weakest first.
 pub(super) fn read(observer: &mut DbSession, pids: &[i32]) -> Option<ServerState> {
     let mut state = ServerState::default();
     for row in observer.query(LOCKS, &[]).ok()?.rows.iter() {
@@ -40,7 +42,8 @@ pub(super) fn read(observer: &mut DbSession, pids: &[i32]) -> Option<ServerState
         if row[4] == Value::Bool(false) && !state.non_tables.contains(&lock.object) {
             state.non_tables.push(lock.object.clone());
         }
-        // A predicate lock has no such mode.
+        // This skips the predicate locks of serializable transactions (`SIReadLock`), which are not
+        // table lock modes.
         state.locks.extend(TableLockMode::of(&lock).map(|_| lock));
     }
     state.non_tables.sort();
@@ -62,8 +65,11 @@ fn is_repeatable(statement: &Statement<'_>) -> bool {
         && statement.verb() != Verb::Copy
 }
 
-/// Returns the one of the locks that a statement `needs` for which it must wait, unless several tables
-/// are in question. Of several modes, a statement takes the strongest first.
+/// Returns the table lock for which a statement of `session` has to wait. `needs` has the locks
+/// that the statement takes, sorted by table and from weak to strong, and `locks` has those of all
+/// sessions. If several modes on one table are blocked, it is the strongest, which a statement
+/// takes first. Returns `None` if nothing is blocked, or if locks on several tables are, since
+/// their order is unknown.
 fn awaited(needs: &[LockEntry], session: SessionId, locks: &[LockEntry]) -> Option<LockEntry> {
     let others = locks.iter();
     let others = others.filter(|lock| lock.is_granted && lock.session != Some(session));
@@ -80,8 +86,10 @@ fn awaited(needs: &[LockEntry], session: SessionId, locks: &[LockEntry]) -> Opti
 }
 
 impl Tracer {
-    /// Finds the table lock for which the statement of the step `closer` has waited, if that is certain.
-    /// It runs in `session`, and the database must be in its initial state.
+    /// Finds the table lock for which the statement that completed a deadlock cycle has waited, if
+    /// that is certain. `closer` is the index of its event. The statement's transaction is repeated
+    /// in `session`, while `observer` reads the locks that it takes. The database must be in its
+    /// initial state.
     pub(super) fn find_closing_request(
         &self,
         closer: usize,
@@ -117,12 +125,13 @@ impl Tracer {
         awaited(&after.locks, SessionId(last.connection as u8), locks)
     }
 
-    /// Returns the table locks after a number of steps. It omits the tables on which no lock of the run is
-    /// strong enough to block a query or a write.
+    /// Returns the table locks after a number of steps. It omits the tables on which no lock of the
+    /// run is strong enough to block a query or a write.
     pub(super) fn table_state(&self, steps: usize) -> ServerState {
         let all = self.table_locks.values().flat_map(|state| &state.locks);
         let strong = Vec::from_iter(all.chain(&self.closing_request).filter(|l| is_strong(l)));
-        // There is no reading before a step without a request, such as a resumption.
+        // The locks are not read before a step that sends no request, such as a statement that
+        // resumes after a wait, so use the next reading.
         let next = self.table_locks.range(steps..).next();
         let mut state = next.map(|(_, state)| state.clone()).unwrap_or_default();
         let matters = |lock: &LockEntry| strong.iter().any(|other| other.is_on_object_of(lock));

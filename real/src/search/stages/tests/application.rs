@@ -1,7 +1,7 @@
 //! A model of an application and its database. Each process handles one HTTP request.
 //!
-//! Every table has the columns `id` and `n`, and starts with the row `(1, 0)`. There is one advisory
-//! lock, and every statement commits at once.
+//! Every table has the columns `id` and `n`, and starts with the row `(1, 0)`. There is one
+//! advisory lock, and every statement commits at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) enum Operation {
     Write(&'static str),
     /// Adds one to `n` atomically.
     Increment(&'static str),
-    /// Does the same in the [second row](Application::add_second_rows).
+    /// Adds one to `n` atomically in the [second row](Application::add_second_rows).
     IncrementSecond(&'static str),
     /// Sets `n` to a constant.
     Set(&'static str, i64),
@@ -42,7 +42,8 @@ pub(super) enum Operation {
     Commit,
     /// Puts the variable into the body of the response.
     Print,
-    /// Responds with the status, which comes second, if the variable has the value.
+    /// If the variable equals the first field, ends the request with the HTTP status in the second
+    /// field.
     RespondIf(i64, u16),
     /// Waits forever if the variable has this value.
     HangIf(i64),
@@ -243,7 +244,7 @@ impl<'a> Application<'a> {
         footprint
     }
 
-    /// Applies a statement to the tables, and records it for the judge.
+    /// Applies a statement to the tables, and records it for the comparison with the serial runs.
     fn execute(&mut self, index: usize, operation: Operation) -> QueryResult {
         let process = &mut self.processes[index];
         let sql = operation.sql().unwrap();
@@ -339,7 +340,8 @@ impl<'a> Application<'a> {
         });
     }
 
-    /// Returns the outcome so far, as the judge needs it.
+    /// Returns the outcome so far: the rows and the responses that are compared with the serial
+    /// runs.
     pub(super) fn outcome(&self) -> Run {
         let mut processes = Vec::new();
         for (process, spec) in self.processes.iter().zip(&self.case.processes) {

@@ -1,5 +1,5 @@
-//! Compares the search with an enumeration of all interleavings of generated programs. The enumeration
-//! uses neither footprints nor the symmetry of processes nor the judge.
+//! Compares the search with an enumeration of all interleavings of generated programs. The
+//! enumeration skips no equivalent or symmetric order, and compares outcomes by plain equality.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,8 @@ fn generate(seed: u64) -> Vec<Vec<Operation>> {
     programs
 }
 
-/// Returns the end of every interleaving, with the number of its preemptions. `last` has moved last.
+/// Returns the end of every interleaving, with the number of its preemptions. `last` has moved
+/// last.
 fn interleavings(application: Application<'_>, last: Option<usize>) -> Vec<(Application<'_>, u32)> {
     let can_move = |process: &usize| application.pending(*process).is_some();
     let mut ends = Vec::new();
@@ -87,14 +88,17 @@ fn compare(cases: u64) {
                 .collect()
         };
 
-        // No allowance of the judge applies to these programs, and a run without a preemption is serial.
+        // For these programs, an outcome is correct exactly if a serial run has it, since none of
+        // the differences that the search tolerates can occur. The serial runs are those without a
+        // preemption.
         let is_correct = states_within(u32::MAX, false) == states_within(0, false);
         let verdict = runner.check().verdict;
         assert_eq!(verdict == Verdict::Holds, is_correct, "{programs:?}");
         assert_eq!(verdict.violation().is_none(), is_correct, "{programs:?}");
         correct_cases += u64::from(is_correct);
 
-        // Without the judge, no pause can make up for an order that the search has missed.
+        // Turn off the comparison of outcomes. Otherwise the runs that locate a finding could cover
+        // an order that the search itself has missed.
         runner.case_mut().guarantees.clear();
         let mut reached = |orders| {
             runner.final_states.clear();

@@ -25,12 +25,13 @@ fn of_run(finding: Option<Finding>, is_lockstep: bool, waits: u64) -> Counterexa
     Counterexample::all(&case_of(&[2]), &run, None).remove(0)
 }
 
-/// Returns a counterexample that stands for no window.
+/// Returns a counterexample for which the statement at which its race begins has not been located.
 fn plain(kind: FindingKind, tables: &[&str]) -> Counterexample {
     of_run(Some(finding(kind, tables)), false, 0)
 }
 
-/// Returns a counterexample whose window starts at a step of the first process.
+/// Returns a counterexample whose race has been located, and begins at this step of the first
+/// process.
 fn window(step: usize, kind: FindingKind, tables: &[&str]) -> Counterexample {
     Counterexample {
         order: vec![(0, Move::Release(0)); step + 1],
@@ -43,7 +44,8 @@ fn window(step: usize, kind: FindingKind, tables: &[&str]) -> Counterexample {
     }
 }
 
-/// Adds counterexamples, each with the check of its second run. The detail of a violation is its index.
+/// Returns the findings after adding these counterexamples. Each comes with the event that its
+/// reproduction blames, if any. The `detail` of each violation is set to its index in `all`.
 fn findings_of(all: Vec<(Counterexample, Option<usize>)>) -> Findings {
     let mut findings = Findings::default();
     for (index, (found, check)) in all.into_iter().enumerate() {
@@ -151,7 +153,8 @@ fn the_report_has_the_best_counterexample_of_each_race() {
         is_later_stage: true,
         ..y_window()
     };
-    // Returns the indexes of the reported counterexamples. For example, "10" is the second and then the first.
+    // Returns the indexes of the reported counterexamples. For example, "10" is the second and then
+    // the first.
     let kept = |all| {
         String::from_iter(
             findings_of(all)
@@ -162,11 +165,12 @@ fn the_report_has_the_best_counterexample_of_each_race() {
 
     // The most severe comes first.
     assert_eq!(kept(vec![(x(), None), (plain(Twice, &["y"]), None)]), "10");
-    // A more readable order replaces only one without a check.
+    // A more readable order replaces an earlier one only if that blames no statement.
     assert_eq!(kept(vec![(lockstep(), None), (x(), None)]), "1");
     assert_eq!(kept(vec![(lockstep(), Some(0)), (x(), None)]), "0");
     assert_eq!(kept(vec![(lockstep(), Some(0)), (x(), Some(0))]), "0");
-    // For one check, the worse kind counts first, and then the window.
+    // If two blame the same statement, the more severe kind wins. For equal kinds, the located race
+    // wins.
     assert_eq!(
         kept(vec![(x(), Some(0)), (plain(Twice, &["x"]), Some(0))]),
         "1"
@@ -180,7 +184,7 @@ fn the_report_has_the_best_counterexample_of_each_race() {
         kept(vec![(x_window(), Some(0)), (y_window(), Some(0))]),
         "0"
     );
-    // An order gives way once windows with a cause explain all of it.
+    // An order is dropped once located races with a known cause account for its whole finding.
     assert_eq!(kept(vec![(both(), None), (x_window(), Some(0))]), "10");
     assert_eq!(
         kept(vec![
@@ -194,7 +198,8 @@ fn the_report_has_the_best_counterexample_of_each_race() {
         kept(vec![(plain(Differs, &["x"]), None), (x_window(), None)]),
         "10"
     );
-    // A later stage of a race needs a cause, unless there is nothing else.
+    // A race that may be only a later part of another is reported only if it has a cause of its
+    // own, or if nothing else is reported.
     assert_eq!(
         kept(vec![(x_window(), Some(0)), (later_stage(), None)]),
         "0"

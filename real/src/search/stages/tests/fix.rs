@@ -1,4 +1,4 @@
-//! Stage 5: the trial of a change. The runner of a trial has the changed program.
+//! Stage 5: trying a candidate fix. In these tests, the runner is simply given the fixed program.
 
 use super::*;
 use crate::search::run::Order;
@@ -135,7 +135,8 @@ fn the_original_serial_runs_cannot_accept_a_fix() {
 #[test]
 fn the_order_of_the_finding_refutes_a_fix_even_beyond_the_bound_on_preemptions() {
     let (serial, order) = search_original(LOST_UPDATE);
-    // The first run passes, as when the judge allows too much because the original serial runs are old.
+    // Make the first run pass. That can really happen if the original serial runs are old, because
+    // timestamps are then compared with a large tolerance.
     let mut runner = twice(LOST_UPDATE).substituting(nth(1, OriginalOrder), ATOMIC_UPDATE);
     let verdict = runner.with_options(|runner, mut options| {
         options.orders = Orders::Preemptions(0);

@@ -1,8 +1,9 @@
 //! Stage 4: the pauses that find the start of each race.
 //!
-//! An order lists the process of each statement. In `011100`, process 0 is paused after its first statement.
-//! `runner.orders[2..]` omits the lockstep and its traced run. It has a run without a pause, then the
-//! pauses, and finally the traced run of the pause that is reported.
+//! An order lists the process of each statement. In `011100`, process 0 is paused after its first
+//! statement. `runner.orders[2..]` omits the first run, in which the processes alternate, and the
+//! traced repetition of that run. What remains is a run without a pause, then the runs with pauses,
+//! and finally the traced run of the pause that is reported.
 
 use rowlock_model::observed::WindowStart;
 
@@ -128,7 +129,8 @@ fn any_other_error_and_a_lost_server_without_a_finding_fail_the_search() {
 
 #[test]
 fn a_stated_property_that_a_pause_violates_ends_the_search() {
-    // The lockstep loses an update, so only another order lets the counter reach 2.
+    // The first run, in which the processes alternate, loses an update. So only another order lets
+    // the counter reach 2.
     let program = &[Read("x"), Write("x"), Read("x"), ViolateIf(2)];
     for (keeps_going, findings) in [
         (false, vec!["invariant"]),

@@ -1,7 +1,8 @@
-//! Tests the stages on a [model of an application](application), with the real judge.
+//! Tests the stages on a [model of an application](application), with the real comparison of
+//! outcomes.
 //!
-//! A test gives some programs to a [`ModelRunner`], searches them, and then looks at the verdict and at
-//! the runs that the search has asked for. Nothing here uses a server, a process or a clock.
+//! A test gives some programs to a [`ModelRunner`], searches them, and then looks at the verdict
+//! and at the runs that the search has asked for. Nothing here uses a server, a process or a clock.
 
 mod application;
 mod brute_force;
@@ -42,7 +43,7 @@ const ATOMIC_UPDATE: &[Operation] = &[Read("x"), Increment("x")];
 const LOCKED_UPDATE: &[Operation] = &[Lock, Read("x"), Write("x"), Unlock];
 const TWO_LOST_UPDATES: &[Operation] = &[Read("x"), Write("x"), Read("y"), Write("y")];
 const CHECK_THEN_INSERT: &[Operation] = &[Read("x"), RespondIf(1, 400), Insert("x", 1)];
-/// The counter ends right, but two clients can be told the same number.
+/// The counter ends with the right value, but two clients can be given the same number.
 const TAKE_NUMBER: &[Operation] = &[Read("x"), Print, Increment("x")];
 
 /// Returns a runner with two processes of one program.
@@ -109,19 +110,22 @@ fn keep_going(options: &mut SearchOptions<'_>) {
     options.keeps_going = true;
 }
 
-/// Stands in for the explanation of a run: the check is the start of the race window, if there is one.
+/// A stub for the function that derives the cause of a violation. It blames the statement at which
+/// the race begins, if that has been located.
 fn blame_window_start(violation: &mut Violation, observed: &Observed) {
     if let Some(start) = &observed.window_start {
         blame(violation, start.step);
     }
 }
 
-/// Makes an event both the check and the act of a violation.
+/// Blames the statement of one event for a violation, as both the stale read (the check) and the
+/// write that relies on it (the act).
 fn blame(violation: &mut Violation, event: usize) {
     let statement = BlamedStatement {
         place: violation.stacks.get(&event).map(|stack| stack[0].clone()),
         signature: event.to_string(),
-        // The table tells the checks apart even in a violation without a schedule.
+        // Use the event number as the table name, so that two blamed statements differ even in a
+        // violation without a schedule.
         ..BlamedStatement::new(event, Some(event.to_string()))
     };
     violation.blame.push(Blame {
@@ -132,7 +136,8 @@ fn blame(violation: &mut Violation, event: usize) {
     });
 }
 
-/// Describes each violation by its kind or property, its tables and its check, as in `lost x, line 1`.
+/// Describes each violation by its kind or property, its tables and its check, as in
+/// `lost x, line 1`.
 fn reported(exploration: &Exploration) -> Vec<String> {
     exploration.violations().map(describe).collect()
 }

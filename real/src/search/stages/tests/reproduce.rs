@@ -21,7 +21,7 @@ fn the_reported_violation_comes_from_a_traced_run_of_the_same_order() {
     assert_eq!(reported(&result), ["lost x, line 1"]);
     let violation = result.verdict.violation().unwrap();
     assert!(violation.trace.is_some() && !violation.wrong_rows.is_empty());
-    // It has a check, so no pause is needed.
+    // The statement to blame is already known, so no run with a pause is needed to locate it.
     assert_eq!(runner.orders, ["0101", "0101"]);
     assert_eq!(runner.log.last(), Some(&Traced(Logging)));
 }
@@ -129,7 +129,8 @@ fn a_wrong_answer_from_a_reused_reaction_is_dropped() {
     );
     assert_eq!(reusing().try_fix(None, &[]), Verdict::Holds);
 
-    // Only a complete and faultless run of the same order shows that reuse has caused the wrong answer.
+    // Only a run that follows the same order to its end without any violation shows that replaying
+    // recorded behavior has caused the wrong answer.
     for mut runner in [
         reusing().halting(every(WithoutReuse), time_limit()),
         reusing().substituting(every(WithoutReuse), &[Increment("x")]),
@@ -258,8 +259,9 @@ fn only_ctrl_c_and_no_time_limit_stops_the_explanation_of_the_last_violation() {
     for (is_interrupted, has_stacks) in table {
         let mut runner =
             twice(&[Lock]).halting(every(Traced(Logging)), Halt::invalid("the logger crashes"));
-        // The time limit passes during the lockstep. Since the logger crashes, the call stacks need a second
-        // attempt, before which the search checks whether to stop. `is_interrupted` stands for Ctrl-C.
+        // The time limit passes during the lockstep. Since the logger crashes, the call stacks need
+        // a second attempt, before which the search checks whether to stop. `is_interrupted` stands
+        // for Ctrl-C.
         runner.interrupts = every(Lockstep);
         let result = runner.check_with(|options| options.limits.is_interrupted = is_interrupted);
         assert_eq!(
@@ -276,7 +278,8 @@ fn a_last_violation_that_is_not_reproduced_keeps_the_output_of_its_run() {
         let result = runner.check();
         assert!(!result.verdict.violation().unwrap().output.is_empty());
     }
-    // Collecting it starts the programs again, which no other run is worth.
+    // Collecting the output starts the programs again, so it is skipped for all other untraced
+    // runs.
     let mut runner = twice(LOST_UPDATE);
     runner.edit = |run, log| assert_eq!(run.output.is_empty(), !when_traced()(log));
     runner.check_all();

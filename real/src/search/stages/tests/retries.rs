@@ -1,11 +1,12 @@
-//! The reasons to make runs again.
+//! The reasons to repeat runs.
 
 use rowlock_program::sqlite::StopLevel;
 
 use super::*;
 use crate::search::run::optional;
 
-/// Lists each reason with the first call after its remedy, and whether the findings survive it.
+/// Lists each reason for a retry, with the first call that the search makes after the cause is
+/// removed, and whether the findings are kept.
 fn reasons() -> [(Retry, Call, bool); 10] {
     [
         (Retry::ExhaustedReactions("a-1".into()), Ordered, true),

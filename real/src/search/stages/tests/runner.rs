@@ -1,4 +1,5 @@
-//! The [`Runner`] of the tests. It runs an [`Application`], logs its calls, and misbehaves on request.
+//! The [`Runner`] of the tests. It runs an [`Application`] and logs each call that the search
+//! makes. A test can make selected calls fail or run another program.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,20 +33,24 @@ pub(super) enum Call {
     Serial,
     Perturbed,
     Control(Processes),
-    /// A concurrent run without a prefix.
+    /// A concurrent run without a prescribed order, in which the processes alternate after every
+    /// statement.
     Lockstep,
-    /// A concurrent run with a prefix, on the usual processes.
+    /// A concurrent run that begins with a prescribed order, on the usual processes.
     Ordered,
-    /// A run whose prefix is [`Prefix::BeforeRewriting`].
+    /// A run that tries a fix in the order of the original finding. Its prefix is
+    /// [`Prefix::BeforeRewriting`].
     OriginalOrder,
-    /// A run that reuses no reaction and is not traced.
+    /// A run that is not traced, and in which no recorded behavior may be replayed in place of a
+    /// program.
     WithoutReuse,
     Traced(Processes),
     Restart(Processes),
     Remedy,
 }
 
-/// Selects calls. It sees the log, which ends with the current call.
+/// A predicate that selects calls of the runner. Its argument is the log of all calls, which ends
+/// with the current one.
 pub(super) type Condition = Box<dyn Fn(&[Call]) -> bool>;
 
 /// Selects every call of a kind.
@@ -72,7 +77,8 @@ pub(super) fn count(log: &[Call], call: Call) -> usize {
     log.iter().filter(|other| **other == call).count()
 }
 
-/// Changes the record of a concurrent run. It sees the log too.
+/// A function that changes the record of a concurrent run before the search gets it. Its second
+/// argument is the log of calls so far.
 pub(super) type Edit = fn(&mut RunRecord, &[Call]);
 
 pub(super) struct ModelRunner {
@@ -89,14 +95,16 @@ pub(super) struct ModelRunner {
     pub(super) edit: Edit,
     /// Selects the calls after which the time slice has ended.
     pub(super) yields: Condition,
-    /// Selects the call during which the search is asked to stop, as by Ctrl-C or by its time limit.
+    /// Selects the call during which the search is asked to stop, as by Ctrl-C or by its time
+    /// limit.
     pub(super) interrupts: Condition,
     pub(super) is_interrupted: Rc<Cell<bool>>,
     halts: Vec<(Condition, Halt)>,
     substitutes: Vec<(Condition, Vec<Operation>)>,
     pub(super) log: Vec<Call>,
     pub(super) remedies: Vec<Retry>,
-    /// The processes of each serial run in their order, and those whose results were expected.
+    /// For each serial run, the indexes of its processes in their order, and the indexes of those
+    /// that had to repeat a result from a recorded test.
     pub(super) serial_orders: Vec<(Vec<usize>, Vec<usize>)>,
     /// The process of each step of each concurrent run, as in `0110`.
     pub(super) orders: Vec<String>,
@@ -129,7 +137,7 @@ impl ModelRunner {
         }
     }
 
-    /// Makes the processes warm servers.
+    /// Makes the processes count as application servers that keep running between runs.
     pub(super) fn warm(mut self) -> Self {
         self.is_warm = true;
         self
@@ -167,7 +175,8 @@ impl ModelRunner {
         &self.log[first.expect("the call has been made") + 1..]
     }
 
-    /// Logs a call, and returns its programs unless it is to fail.
+    /// Logs a call, and returns the program that each process runs in it. Fails if the test has
+    /// selected this call to fail.
     fn begin(&mut self, call: Call) -> Result<Vec<Vec<Operation>>, Halt> {
         self.log.push(call);
         assert!(self.log.len() < MAX_CALLS, "the search does not end");
@@ -232,8 +241,8 @@ impl ModelRunner {
     }
 }
 
-/// Runs an application in the order of a plan, and returns a record with its path. The statements that
-/// a fix adds are those that take and release the lock.
+/// Runs an application in the order of a plan, and returns a record with its steps. In a trial of a
+/// fix, `Lock` and `Unlock` are treated as the statements that the fix has added.
 fn follow(application: &mut Application<'_>, plan: &RunPlan<'_>) -> RunRecord {
     let (Prefix::Exact(mut prefix) | Prefix::BeforeRewriting(mut prefix)) = plan.prefix;
     let mut record = RunRecord::default();

@@ -8,7 +8,8 @@ use rowlock_scenarios::{Scenario, Source};
 use super::*;
 use crate::search::run::{Breach, Footprint, Object, RunRecord};
 
-/// Is correct, and no two of its orders are equivalent.
+/// A correct program in which all statements conflict, so that no two orders of them are
+/// equivalent.
 const THREE_INCREMENTS: &[Operation] = &[Increment("x"); 3];
 
 /// Returns the number of preemptions that a search has covered before a limit stopped it.

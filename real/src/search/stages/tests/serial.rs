@@ -94,7 +94,8 @@ fn a_random_choice_that_was_equal_in_the_first_runs_gives_no_finding() {
 
 #[test]
 fn a_finding_has_the_other_orders_perturbed_and_the_closest_one_repeated() {
-    // The lockstep leaves 5 in `y`, as the second serial order does.
+    // When the processes alternate after every statement, `y` ends as 5, as it does in the second
+    // serial order.
     let mut runner = ModelRunner::new(&[
         &[Read("x"), Write("x"), Read("y"), Set("y", 5)],
         &[Read("x"), Write("x"), Set("y", 7)],
@@ -113,7 +114,8 @@ fn a_finding_has_the_other_orders_perturbed_and_the_closest_one_repeated() {
 
 #[test]
 fn repetitions_are_reused_once_one_is_a_second_later_than_the_serial_runs() {
-    // The judge objects to the lockstep and to one pause. The first objection needs four repetitions.
+    // Two runs have a wrong outcome: the one in which the processes alternate, and one with a
+    // pause. Checking the first takes four repetitions of a serial order.
     for (micros_per_call, repetitions) in [(1_000_000, 4), (1_000, 5)] {
         let mut runner = twice(LOST_UPDATE);
         runner.micros_per_call = micros_per_call;
