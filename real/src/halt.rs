@@ -209,16 +209,32 @@ pub(crate) enum MemorySymptom {
 impl fmt::Display for MemorySymptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Departure { .. } => write!(f, "did not repeat what it did in the test"),
+            Self::Departure { .. } => {
+                write!(f, "handled a request differently than it did in the test")
+            }
             Self::Skipped(table) => write!(f, "no longer used the table `{table}`"),
             Self::Drift((table, column)) => {
-                write!(f, "wrote other values to `{table}.{column}` each time")
+                write!(
+                    f,
+                    "wrote different values to `{table}.{column}` when the same requests were \
+                     repeated"
+                )
             }
-            Self::RowCount(table) => write!(f, "left another number of rows in `{table}`"),
+            Self::RowCount(table) => write!(
+                f,
+                "left a different number of rows in `{table}` when the same requests were \
+                 repeated"
+            ),
             Self::Answers(_) | Self::Effects => {
-                write!(f, "gave the same requests another result")
+                write!(
+                    f,
+                    "gave a different result when the same requests were repeated"
+                )
             }
-            Self::Unreproduced => write!(f, "gave a result that other processes did not"),
+            Self::Unreproduced => write!(
+                f,
+                "gave a wrong result that other server processes did not reproduce"
+            ),
         }
     }
 }

@@ -112,7 +112,10 @@ impl LiveSpecHarness {
             pids.join(",")
         );
         let Some(watcher) = &mut self.watcher else {
-            return Err(harness_error("the harness is not open"));
+            return Err(harness_error(
+                "the connections of the spec are not open; this is a bug in Rowlock, so \
+                 please report it",
+            ));
         };
         let result = watcher
             .query(&sql, &[])
@@ -190,7 +193,10 @@ impl SpecHarness for LiveSpecHarness {
         self.read(connection)?;
         let state = &mut self.connections[connection];
         if state.busy {
-            return Err(harness_error(format!("connection {connection} is busy")));
+            return Err(harness_error(format!(
+                "connection {connection} is still running a statement; this is a bug in \
+                 Rowlock, so please report it"
+            )));
         }
         state.busy = true;
         state.done = false;
@@ -235,7 +241,10 @@ impl SpecHarness for LiveSpecHarness {
     fn results(&mut self, connection: ConnectionIndex) -> Result<Results, HarnessError> {
         let state = &mut self.connections[connection];
         if !(state.busy && state.done) {
-            return Err(harness_error("no result is available"));
+            return Err(harness_error(
+                "a result was requested before its statement had finished; this is a bug in \
+                 Rowlock, so please report it",
+            ));
         }
         state.busy = false;
         Ok(std::mem::take(&mut state.results))

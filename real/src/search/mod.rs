@@ -406,7 +406,10 @@ fn check_supported(case: &Case) -> Result<(), String> {
         ("pooler", case.pooler.into()),
     ];
     if let Some((key, _)) = keys.iter().find(|(_, value)| *value > 0) {
-        return Err(format!("`{key}` cannot be explored on a real server"));
+        return Err(format!(
+            "`{key}` cannot be explored on a real server; only the simulator supports it, so \
+             remove it to use a real server"
+        ));
     }
     for step in case.processes.iter().flat_map(Process::steps) {
         let feature = match step.action {
@@ -416,7 +419,8 @@ fn check_supported(case: &Case) -> Result<(), String> {
         };
         let name = &step.name;
         return Err(format!(
-            "the step `{name}` uses {feature}, which cannot be explored on a real server"
+            "the step `{name}` uses {feature}, which cannot be explored on a real server; \
+             only the simulator supports it, so remove it to use a real server"
         ));
     }
     match case.guarantees.iter().find(|g| !OBSERVABLE.contains(g)) {
@@ -471,8 +475,9 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
 fn skipped_policies_note(database: &Database) -> Option<Note> {
     let tables = database.dbms.tables_with_skipped_policies();
     let text = format!(
-        "the row-level security of {} does not apply to the role as which the processes connect, \
-         because it is the owner or a superuser; unless they use SET ROLE, they have seen every row",
+        "the row-level security of {} does not apply to the database role that the processes \
+         use, because that role is the table's owner or a superuser; unless they use SET \
+         ROLE, they could see every row, so the policies were not checked",
         tables.join(", ")
     );
     (!tables.is_empty()).then(|| Note::coverage(text))

@@ -215,7 +215,8 @@ fn try_confirm(
         .iter()
         .any(|e| matches!(e.choice, Choice::Cancel(..)))
     {
-        let reason = "canceled statements cannot be combined with real programs";
+        let reason = "the counterexample cancels a statement, which Rowlock cannot do while it \
+                      runs real programs on a real server";
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points = Vec::from_iter(events.iter().filter_map(Event::preemption_point));
@@ -295,7 +296,8 @@ fn try_confirm(
         }
     }
     if !violation.schedule.plans.is_empty() {
-        let reason = "the violation needs another query plan, which was not forced";
+        let reason = "the violation needs another query plan than the default one, and Rowlock \
+                      did not force the server to use that plan";
         return Err(Halt::Limit(reason.to_owned()));
     }
     let has_waiters = events.iter().any(|e| matches!(e.choice, Choice::Resume(_)));
@@ -354,7 +356,10 @@ fn serial_runs(runner: &mut ServerRunner<'_>, violation: &Violation) -> Result<S
     if is_judged(violation) {
         let mut serial = run_serial_orders(runner, case, None)?;
         if let Some(label) = serial.endless() {
-            let reason = format!("{label} does not end in any serial order");
+            let reason = format!(
+                "{label} does not finish when the processes run one after another, so there \
+                 is no correct outcome to compare with"
+            );
             return Err(Halt::Limit(reason));
         }
         serial.perturb(runner, case)?;
@@ -377,7 +382,7 @@ fn serial_runs(runner: &mut ServerRunner<'_>, violation: &Violation) -> Result<S
 /// no race. Real runs take time, so timestamps are compared with a tolerance. The message then
 /// gives that tolerance, because it can hide a difference that the simulator sees.
 fn describe_acceptance(oracle: Option<&Oracle>) -> String {
-    let reason = "the outcome is also that of a serial order";
+    let reason = "the processes can have the same outcome when they run one after another";
     match oracle.and_then(Oracle::time_tolerance_seconds) {
         Some(seconds) => format!(
             "{reason}, but the server cannot show a difference in times of less than about \
@@ -578,7 +583,8 @@ fn attempt<'a>(
                 (Some(found), Some(expected)) if found.kind != expected.kind => {
                     is_undecided = true;
                     reason = Some(format!(
-                        "the server gives `{}` instead of `{}`: {}",
+                        "the server shows a problem of the kind `{}`, but the simulator found \
+                         `{}`: {}",
                         found.kind, expected.kind, breach.detail
                     ));
                 }
@@ -587,14 +593,17 @@ fn attempt<'a>(
             End::Finished if is_serializable => history = Some(follower.run.history()?),
             End::Finished if needs_end && has_clock_jump(violation) => {
                 is_undecided = true;
-                let text = "the outcome is that of a serial order apart from its times, which the \
-                            server cannot compare after a pause";
+                let text = "apart from timestamps, the processes can have the same outcome when \
+                            they run one after another, and the timestamps cannot be compared \
+                            because the counterexample advances the clock";
                 reason = Some(text.to_owned());
             }
             End::Finished if needs_end => reason = Some(describe_acceptance(oracle)),
             End::Unfinished if needs_end || violation.property == Property::Stuck => {
                 let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
-                let reason = "the run did not end".to_owned() + &String::from_iter(difference);
+                let reason = "the processes did not finish after the steps of the counterexample"
+                    .to_owned()
+                    + &String::from_iter(difference);
                 return Err(Halt::Limit(reason));
             }
             End::Finished | End::Unfinished => {}
@@ -611,9 +620,12 @@ fn attempt<'a>(
         is_violated = order.is_none();
         reason = order.map(|order| {
             if order.is_empty() {
-                "a serial order gives the same results".to_owned()
+                "running the transactions one after another gives the same results".to_owned()
             } else {
-                format!("the serial order {order} gives the same results")
+                format!(
+                    "running the transactions one after another, in the order {order}, gives \
+                     the same results"
+                )
             }
         });
     }
@@ -738,7 +750,10 @@ impl Follower<'_, '_> {
                 let duration = Duration::from_micros(micros.max(0).unsigned_abs());
                 if duration > MAX_ADVANCE {
                     let seconds = duration.as_secs();
-                    let reason = format!("the schedule advances the clock by {seconds} s");
+                    let reason = format!(
+                        "the counterexample advances the clock by {seconds} s, which is too \
+                         long to wait on a real server; shorter durations make it confirmable"
+                    );
                     return Err(Halt::Limit(reason));
                 }
                 self.run.advance(duration)?;
@@ -1174,7 +1189,8 @@ impl Follower<'_, '_> {
             } else if !self.run_timers()? {
                 let finding = checks.when_stuck(&mut self.run);
                 if finding.is_some() && self.run.may_time_out() {
-                    let reason = "a statement is still waiting, but it may have a timeout";
+                    let reason = "a statement is still waiting, but a timeout may end the wait \
+                                  later, so the run does not show that it waits forever";
                     return Err(Halt::Limit(reason.to_owned()));
                 }
                 return Ok(finding.map_or(End::Unfinished, End::Violated));

@@ -44,7 +44,8 @@ impl Execution<'_> {
     pub(super) fn history(&mut self) -> Result<History, Halt> {
         let log = self.listeners.detach::<CommitLog>().unwrap_or_default();
         if log.is_partial {
-            let reason = "a COPY, or rows that are fetched in parts, cannot be sent again";
+            let reason = "a program uses COPY or fetches rows in parts, so its transactions \
+                          cannot be repeated one after another to compare the results";
             return Err(Halt::Limit(reason.to_owned()));
         }
         let handshake = |connection: &Connection| Handshake {
@@ -158,7 +159,10 @@ impl Search<'_> {
     fn learn(&mut self, first: &[(Source, Vec<Row>)], second: &[(Source, Vec<Row>)]) -> bool {
         let known = self.volatile.len();
         if !first.iter().map(|m| &m.0).eq(second.iter().map(|m| &m.0)) {
-            self.doubt = Some("the same serial order had different results in two runs");
+            self.doubt = Some(
+                "running the transactions one after another had different results in two runs \
+                 of the same order, so there is no reliable result to compare with",
+            );
         }
         for ((source, a), (_, b)) in first.iter().zip(second).filter(|(a, b)| a.0 == b.0) {
             let width = a.first().map_or(0, |row| row.len());
@@ -316,14 +320,21 @@ impl Search<'_> {
             let args = statement.args.iter().map(|arg| format!(" {arg}"));
             let text = statement.sql.to_string() + &String::from_iter(args);
             if self.generated.iter().any(|value| text.contains(value)) {
-                self.doubt = Some("a statement uses a value that the server generates anew");
+                self.doubt = Some(
+                    "a statement uses a value that the server generates differently in each \
+                     run, such as a timestamp, so the transactions cannot be repeated one \
+                     after another to compare the results",
+                );
             }
             if actual
                 .error
                 .iter()
                 .any(|error| error.class == ErrorClass::Contention)
             {
-                self.doubt = Some("a statement waits for a lock in a serial order");
+                self.doubt = Some(
+                    "a statement waits for a lock when the transactions are repeated one \
+                     after another, so the results cannot be compared",
+                );
             }
             control(&mut run.connections[at], "ROLLBACK");
             return Ok(false);
@@ -387,11 +398,13 @@ impl Search<'_> {
         }
         match &result.error {
             _ if Instant::now() > self.deadline => Err(Halt::Limit(format!(
-                "the serial orders took more than {} s",
+                "repeating the transactions one after another in every order took more than \
+                 {} s",
                 TIMEOUT.as_secs()
             ))),
             Some(error) if error.class == ErrorClass::ConnectionLost => Err(Halt::Limit(format!(
-                "a statement failed in a serial order: {error}"
+                "a statement failed when the transactions were repeated one after another: \
+                 {error}"
             ))),
             _ => Ok(result),
         }

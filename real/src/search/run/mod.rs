@@ -160,14 +160,18 @@ impl SerialRecord {
     /// finish. Fails with a limit if a process did not finish this time.
     pub(crate) fn into_outcome(mut self) -> Result<Run, Halt> {
         let last = self.outcomes.pop().filter(|_| self.waiter.is_none());
-        last.ok_or_else(|| Halt::Limit(describe_instability("only one of them ended")))
+        last.ok_or_else(|| Halt::Limit(describe_instability("only one of the runs finished")))
     }
 }
 
 /// Returns the message for two runs of the same serial order that had different outcomes.
 /// `difference` says how they differed.
 pub(crate) fn describe_instability(difference: &str) -> String {
-    format!("the same serial order had different outcomes in two runs ({difference})")
+    format!(
+        "running the processes or requests one after another had different outcomes in two \
+         runs of the same order, so a race cannot be told apart from random behavior \
+         ({difference})"
+    )
 }
 
 /// The instructions for a concurrent run.

@@ -93,7 +93,10 @@ pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
             }
         }
         if longer.len() > MAX_ORDERS {
-            let reason = format!("the processes have more than {MAX_ORDERS} serial orders");
+            let reason = format!(
+                "the processes can run one after another in more than {MAX_ORDERS} orders, \
+                 which is too many to compare (use fewer processes or requests)"
+            );
             return Err(Halt::Limit(reason));
         }
         prefixes = longer;

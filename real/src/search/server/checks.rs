@@ -244,7 +244,10 @@ impl<'a> Checks<'a> {
                 Ok(result.rows.to_vec())
             }
             Err(error) if matches!(&*error.code, "55P03" | "1205") => {
-                let gap = format!("a table lock blocked the query of `{property}` in some states");
+                let gap = format!(
+                    "the property `{property}` was not checked at some points of a run, \
+                     because a table lock blocked its query"
+                );
                 run.activity.add_gap(gap);
                 Ok(Vec::new())
             }

@@ -269,8 +269,9 @@ pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     let activity = &mut record.activity;
     if run.has_timed_cycle {
         activity.add_gap(
-            "statements waited for each other, and the other orders of their timeouts and deadlock \
-             checks were not explored",
+            "statements waited for each other in a deadlock, and timing decided whether a \
+             timeout or the server's deadlock check ended it, so the other possibilities were \
+             not checked",
         );
     }
     activity.inner_race = run.inner_race();
@@ -301,7 +302,11 @@ fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Optio
     let sleeper = run.members.iter().find(|m| m.phase == Phase::Asleep);
     let sleeper = sleeper.map(|member| match &member.server.state {
         Some(state) => format!("{} {}", member.label, state.describe_hang()),
-        None => format!("{} neither sent a request nor exited", member.label),
+        None => format!(
+            "{} neither sent a statement nor exited in time (if it is only sleeping, raise \
+             --program-timeout)",
+            member.label
+        ),
     });
     let is_stuck = sleeper.is_none() && !run.may_time_out();
     let timeout = if is_stuck {
@@ -310,7 +315,9 @@ fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Optio
         run.policy.patience
     };
     if run.await_activity(timeout)? {
-        let reason = "a timer fired, and its other positions in the order were not explored";
+        let reason = "a timer fired, such as the end of a sleep or a lock timeout, and the orders \
+                      in which it fires earlier were not checked, because timers are not explored \
+                      on a real database";
         run.activity.add_gap(reason);
         return Ok(None);
     }
@@ -319,6 +326,8 @@ fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Optio
     }
     Err(Halt::Limit(match sleeper {
         Some(reason) => reason,
-        None => "a process is waiting for a timeout".to_owned(),
+        None => "a process is waiting for a timeout that did not expire in time, and the clock of \
+                 a real database cannot be advanced"
+            .to_owned(),
     }))
 }

@@ -302,7 +302,9 @@ impl Runner for ServerRunner<'_> {
         match command.and_then(|command| command.time_slice.as_ref()) {
             Some(slice) if !self.is_warm() || Instant::now() > slice.end => {
                 slice.has_yielded.set(true);
-                Err(Halt::Limit("other races are waiting".to_owned()))
+                Err(Halt::Limit(
+                    "stopped early to leave time for the other races of the scan".to_owned(),
+                ))
             }
             _ => Ok(()),
         }

@@ -94,7 +94,9 @@ impl Execution<'_> {
         let request = request.map(|request| Arc::clone(&request.title));
         if !self.take_turn(&Turn { process, request })? {
             let label = &case.processes[process].label;
-            return Err(Halt::Limit(format!("{label} did not end")));
+            return Err(Halt::Limit(format!(
+                "{label} did not finish when the requests were sent one after another"
+            )));
         }
         let events = self.events[first_event..].iter();
         let statements = events.filter_map(|event| event.statement.clone());

@@ -112,7 +112,7 @@ impl Execution<'_> {
             if start.elapsed() > idle_timeout * TURN_TIMEOUT_FACTOR {
                 let label = &self.members[process].label;
                 return Err(Halt::Limit(format!(
-                    "{label} did not end in a serial order"
+                    "{label} did not finish in time even without concurrency"
                 )));
             }
             let is_own = |(owner, work): &(usize, Move)| {

@@ -134,9 +134,13 @@ impl<'a> StageResults<'a> {
                 )
         );
         Ok(if is_about_all_orders && has_unreproduced {
-            Verdict::stopped("an order had a wrong outcome, but not when it was repeated")
+            Verdict::stopped(
+                "one order of the statements gave a wrong result that did not occur again \
+                 when that order was repeated (the code may depend on random values, timing \
+                 or threads)",
+            )
         } else if is_about_all_orders && self.options.orders == Orders::Promising {
-            Verdict::stopped("only the most promising orders were tried")
+            Verdict::stopped("only the few orders of statements that expose most races were tried")
         } else {
             verdict
         })

@@ -147,7 +147,9 @@ impl<'a> Search<'a> {
         let interrupt = self.options.interrupt;
         let states = self.options.limits.states;
         if self.fruitless_runs > MAX_FRUITLESS_RUNS {
-            let reason = "the same order of statements keeps having different results";
+            let reason = "the same order of statements keeps having different results, so the \
+                          search cannot make progress (the code may depend on random values, \
+                          timing or threads)";
             return Err(Halt::Limit(reason.to_owned()));
         }
         if self.counts.states > states {
@@ -161,7 +163,10 @@ impl<'a> Search<'a> {
             // programs in that order, so the proxy can replay it without starting them.
             (Orders::Preemptions(_), 0) => Ok(Some(vec![(0, Move::Release(0))])),
             (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
-                let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
+                let reason = format!(
+                    "the statements can run in more than {MAX_BOUNDED_RUNS} orders, and the \
+                     remaining ones were not tried"
+                );
                 Err(Halt::Limit(reason))
             }
             (Orders::Preemptions(bound), _) => {
@@ -238,8 +243,12 @@ impl<'a> Search<'a> {
         let is_new = errors.any(|(code, class)| {
             *class == ErrorClass::Invalid && !serial.errors.contains_key(code)
         });
-        (is_translated && is_new)
-            .then(|| format!("the tests use another database, and on this one {invalid_sql}"))
+        (is_translated && is_new).then(|| {
+            format!(
+                "the tests use another kind of database than the one on which the requests \
+                 were raced, where {invalid_sql}"
+            )
+        })
     }
 
     /// Compares the outcome of a run with the serial runs, and returns the difference if it is not
@@ -277,7 +286,9 @@ impl<'a> Search<'a> {
         let size = |known: &Unfolding| (known.event_count(), known.order_count());
         let before = size(&self.unfolding);
         if !self.unfolding.add(path) {
-            let reason = "the same order of statements had different results in two runs";
+            let reason = "the same order of statements had different results in two runs, so the \
+                          search may have missed a race (the code may depend on random values, \
+                          timing or threads)";
             self.activity.add_gap(reason);
             self.has_diverged = true;
         }
@@ -340,7 +351,11 @@ impl<'a> Search<'a> {
                 all.any(|(at, other)| other == title && case.processes[*at].group == process.group)
             };
             let title = titles.find(|title| !may_fail && !is_accepted(*title))?;
-            Some(format!("`{}` rejected {title} in every run", process.group))
+            Some(format!(
+                "`{}` rejected {title} in every run (check the path, the headers and the body \
+                 of the request)",
+                process.group
+            ))
         })
     }
 

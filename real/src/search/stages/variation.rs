@@ -139,7 +139,8 @@ impl VariationCheck {
 fn describe_variation(one: &Run, other: &Run) -> Option<String> {
     if let Some((group, answer)) = extra_failure(one, other).or_else(|| extra_failure(other, one)) {
         return Some(format!(
-            "`{group}` sometimes fails even without concurrency ({answer})"
+            "`{group}` sometimes fails even without concurrency ({answer}), which must be \
+             fixed before it can be checked for races"
         ));
     }
     // Require each run to have changed a row that the other has not. A change in only one run does
@@ -147,8 +148,9 @@ fn describe_variation(one: &Run, other: &Run) -> Option<String> {
     // equals the old one.
     let tables = &tables_with_extra_changes(one, other) & &tables_with_extra_changes(other, one);
     Some(format!(
-        "the processes change different rows of `{}` from run to run even without concurrency, and \
-         a real server cannot explore random choices",
+        "the processes change different rows of `{}` from run to run even without \
+         concurrency, and a real server cannot explore random choices (give them only one row \
+         to choose from)",
         tables.first()?
     ))
 }

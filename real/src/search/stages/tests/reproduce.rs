@@ -5,7 +5,9 @@ use rowlock_model::observed::ObservedInput;
 use super::runner::Condition;
 use super::*;
 
-const NOT_REPRODUCED: &str = "an order had a wrong outcome, but not when it was repeated";
+const NOT_REPRODUCED: &str = "one order of the statements gave a wrong result that did not occur \
+                              again when that order was repeated (the code may depend on random \
+                              values, timing or threads)";
 
 /// Has the serial outcomes of [`TAKE_NUMBER`], and a worse race.
 const TAKE_AND_LOSE_NUMBER: &[Operation] = &[Read("x"), Print, Write("x")];

@@ -100,7 +100,8 @@ fn only_warm_servers_get_warm_ups_and_at_most_three() {
             |run, log| run.path.steps[0].signature = u64::from(log.ends_with(&[Lockstep]));
         assert_eq!(
             why_incomplete(&runner.check().verdict),
-            "the same order of statements had different results in two runs"
+            "the same order of statements had different results in two runs, so the search \
+             may have missed a race (the code may depend on random values, timing or threads)"
         );
         assert_eq!(runner.remedies, vec![Retry::WarmUp; warm_ups]);
     }

@@ -99,7 +99,8 @@ fn a_bounded_search_gives_up_after_200_orders() {
     let result = runner.check_with(|options| options.orders = Orders::Preemptions(9));
     assert_eq!(
         why_incomplete(&result.verdict),
-        "there are more than 200 orders"
+        "the statements can run in more than 200 orders, and the remaining ones were not \
+         tried"
     );
     assert_eq!(runner.orders.len(), 200);
 }
@@ -123,7 +124,7 @@ fn promising_orders_pause_before_the_first_and_the_last_write_and_prove_nothing(
     );
     assert_eq!(
         why_incomplete(&result.verdict),
-        "only the most promising orders were tried"
+        "only the few orders of statements that expose most races were tried"
     );
 }
 
@@ -139,7 +140,7 @@ fn promising_orders_do_not_show_that_a_case_is_vacuous() {
         let result = runner.check_with(|options| options.orders = Orders::Promising);
         assert_eq!(
             why_incomplete(&result.verdict),
-            "only the most promising orders were tried"
+            "only the few orders of statements that expose most races were tried"
         );
     }
 }
@@ -227,7 +228,8 @@ fn a_search_gives_up_on_an_order_that_never_adds_anything() {
     runner.edit = |run, _| run.is_cut = true;
     assert_eq!(
         why_incomplete(&runner.check().verdict),
-        "the same order of statements keeps having different results"
+        "the same order of statements keeps having different results, so the search cannot \
+         make progress (the code may depend on random values, timing or threads)"
     );
 }
 
@@ -296,7 +298,8 @@ fn a_request_must_be_accepted_once_unless_it_is_recorded_or_may_fail() {
         runner.edit = |run, _| run.activity.accepted.extend([(0, "POST /b".into())]);
         assert_eq!(
             why_incomplete(&runner.check().verdict),
-            "`b` rejected POST /b in every run"
+            "`b` rejected POST /b in every run (check the path, the headers and the body of \
+             the request)"
         );
     }
 
@@ -333,7 +336,8 @@ fn new_invalid_sql_on_another_database_is_neither_a_finding_nor_holds() {
     };
     assert_eq!(
         why_incomplete(&search(true, "42601").verdict),
-        "the tests use another database, and on this one a function is missing"
+        "the tests use another kind of database than the one on which the requests were \
+         raced, where a function is missing"
     );
     assert_eq!(reported(&search(true, "42883")), ["lost x, line 1"]);
     assert_eq!(reported(&search(false, "42601")), ["lost x, line 1"]);
@@ -420,7 +424,8 @@ fn a_program_that_ends_earlier_after_the_same_results_rules_out_holds() {
     let mut runner = twice(&[Set("x", 1)]).substituting(every(Lockstep), &[Set("x", 1); 2]);
     assert_eq!(
         why_incomplete(&runner.check().verdict),
-        "the same order of statements had different results in two runs"
+        "the same order of statements had different results in two runs, so the search may \
+         have missed a race (the code may depend on random values, timing or threads)"
     );
 }
 

@@ -137,10 +137,9 @@ fn serial_runs_that_disagree_give_neither_a_finding_nor_holds() {
         let with_extra_row = &[Insert("x", 1), Insert("x", 1)];
         let mut runner = twice(&[Insert("x", 1)]).substituting(since(Perturbed), with_extra_row);
         let result = runner.check_with(|options| options.keeps_going = keeps_going);
-        assert!(
-            why_incomplete(&result.verdict)
-                .starts_with("the same serial order had different outcomes")
-        );
+        assert!(why_incomplete(&result.verdict).starts_with(
+            "running the processes or requests one after another had different outcomes"
+        ));
         assert_eq!(runner.calls_after(Perturbed)[..6], [Serial; 6]);
         assert_eq!(runner.log.contains(&Ordered), keeps_going);
     }
@@ -171,7 +170,7 @@ fn a_perturbed_run_that_does_not_end_is_replaced_with_a_plain_one() {
     let result = twice(ATOMIC_UPDATE)
         .substituting(since(Perturbed), hanging)
         .check();
-    assert!(why_incomplete(&result.verdict).ends_with("(only one of them ended)"));
+    assert!(why_incomplete(&result.verdict).ends_with("(only one of the runs finished)"));
 }
 
 #[test]

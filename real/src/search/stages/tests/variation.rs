@@ -65,7 +65,8 @@ fn a_failure_in_any_one_serial_run_does_not_hold() {
         let result = twice(FIRST_ROW).substituting(condition, FAILING).check();
         assert_eq!(
             why_incomplete(&result.verdict),
-            "`a` sometimes fails even without concurrency (500)"
+            "`a` sometimes fails even without concurrency (500), which must be fixed before \
+             it can be checked for races"
         );
     }
 }
