@@ -32,10 +32,12 @@ pub(crate) use asynchronous::AsyncBackend;
 /// The maximum time that the server may take to accept a connection, and for each step of a login.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum time that a method which blocks waits for a later response.
+/// The maximum time that a blocking method waits for a response of the server, once the login has
+/// completed.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The number of statements that a session keeps prepared. When there are more, it starts afresh.
+/// The maximum number of statements that a session keeps prepared. When a further one is needed,
+/// the whole cache is cleared.
 pub(crate) const PREPARED_MAX: usize = 100;
 
 /// The address at which a server listens.
@@ -208,7 +210,8 @@ impl DbSession {
             match self.socket.write(self.unsent.as_slices().0) {
                 Ok(length) => drop(self.unsent.drain(..length)),
                 Err(error) if is_transient(&error) => break,
-                // Reading reports the closed connection, after the server's last error.
+                // Ignore the write error. The next read reports the closed connection, after it has
+                // returned any last error message of the server.
                 Err(_) => self.unsent.clear(),
             }
         }

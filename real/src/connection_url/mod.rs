@@ -54,7 +54,9 @@ struct Parameter {
     may_be_secret: bool,
 }
 
-/// Handles a parameter that is not specific to one database. It must make no difference to Rowlock.
+/// Checks a URL parameter that the parser for the specific database has not recognized. It is
+/// accepted only if Rowlock can safely ignore it, like `connect_timeout` or `ssl=false`. If
+/// `may_be_secret` is true, the error does not include the parameter's name.
 fn check_other(name: &str, value: &str, may_be_secret: bool) -> Result<(), UrlError> {
     match name {
         // The switches of node-postgres and of JDBC.
@@ -140,7 +142,9 @@ fn not_empty(name: &'static str, value: String) -> Result<String, UrlError> {
     }
 }
 
-/// Checks that the mode of encryption in the parameter `name` permits a connection without it.
+/// Checks that `mode`, the value of an encryption parameter such as `sslmode`, permits an
+/// unencrypted connection. `optional` lists the values that do, and `required` those that demand
+/// encryption. Any other value is reported as an invalid value of the parameter `name`.
 fn permit_plain_text(
     name: &'static str,
     mode: &str,

@@ -51,7 +51,8 @@ impl MySqlUrl {
                 "dbname" => url.database = Some(not_empty("dbname", value)?),
                 "charset" => url.charset = word("charset", value, "_")?,
                 "collation" => url.collation = Some(word("collation", value, "_")?),
-                // No time zone contains a space, so it was the sign of an offset such as `+02:00`.
+                // An unescaped `+` in a query is decoded as a space. No time zone contains a space,
+                // so it must have been the sign of an offset such as `+02:00`.
                 "timezone" | "time-zone" => {
                     url.time_zone = word("timezone", value.replace(' ', "+"), "_+-:/")?;
                 }

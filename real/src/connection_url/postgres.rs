@@ -141,7 +141,8 @@ impl Parameters {
             Some(_) => Err(UrlError::UnsupportedVariable(name)),
             None => Ok(()),
         };
-        // These restrict whom a client may trust with its password.
+        // These variables restrict the servers to which a client may send its password. Rowlock
+        // does not implement them, and ignoring them would be unsafe.
         reject("PGREQUIREAUTH")?;
         reject("PGREQUIREPEER")?;
         // libpq lets `PGHOSTADDR` override the host of a URL. Here, a URL that names a server

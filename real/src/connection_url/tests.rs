@@ -13,7 +13,8 @@ use super::{decode, password_file};
 use crate::client::Endpoint;
 use crate::error::UrlError::{self, InvalidValue, Malformed, Tls, UnsupportedVariable};
 
-/// The variables and the files of the user `me`. A name that starts with `/` is that of a file.
+/// A fake environment for the user `me`, as pairs of a name and a value. A name that starts with
+/// `/` is the path of a file, and any other is an environment variable.
 struct Machine<'a>(&'a [(&'a str, &'a str)]);
 
 impl Environment for Machine<'_> {
@@ -322,7 +323,9 @@ fn a_mysql_url_can_name_a_time_zone() {
     }
 }
 
-/// Logins that leave nothing to the environment, which sqlx always reads.
+/// The parts of URLs after the scheme, each with a user, a password, a host, a port and a database.
+/// sqlx always takes missing parts from the real environment, so the comparisons with it need
+/// complete URLs.
 const COMPLETE_LOGINS: [&str; 4] = [
     "u:p@h:1/d",
     "u:p@192.0.2.1:65535//d",
@@ -330,12 +333,14 @@ const COMPLETE_LOGINS: [&str; 4] = [
     "u:a:b@c@h:1/d",
 ];
 
-/// sqlx reveals a password only in a URL.
+/// Returns the decoded password of a URL. sqlx has no getter for the password, so the tests convert
+/// its options to a URL first.
 fn password_in(url: &url::Url) -> Option<String> {
     url.password().map(|password| decode(password).unwrap())
 }
 
-/// A service gives the same URL to its sqlx pool and to Rowlock.
+/// A service passes the same URL to its sqlx pool and to Rowlock, so both must interpret it in the
+/// same way.
 #[test]
 fn a_postgres_url_means_the_same_as_in_sqlx() {
     for login in COMPLETE_LOGINS {

@@ -21,8 +21,10 @@ const COMMANDS: [&str; 11] = [
     "EXECUTE",
 ];
 
-/// Returns the statement that undoes the effects that outlast a rollback. It returns no row if the
-/// session holds advisory locks, which could not be told from new ones.
+/// A query that returns a cleanup statement. That statement undoes the effects that a rollback does
+/// not: it resets the sequences to their current values, and releases all advisory locks. The query
+/// returns no row if the session already holds advisory locks, because the cleanup would release
+/// those too.
 const CLEANUP: &str = "\
     SELECT concat('VALUES (pg_advisory_unlock_all()::text)', (
         SELECT string_agg(format(', (setval(%L, %s, %L)::text)',
@@ -31,11 +33,14 @@ const CLEANUP: &str = "\
         FROM pg_sequences WHERE has_sequence_privilege(format('%I.%I', schemaname, sequencename), 'UPDATE')))
     WHERE NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'advisory')";
 
-/// Makes a transaction give up if another session of the schedule is in its way.
+/// Sets short timeouts for the current transaction, so that it fails quickly if another session of
+/// the schedule blocks it.
 const TIMEOUTS: &str =
     "SELECT set_config('lock_timeout', '20ms', true), set_config('statement_timeout', '2s', true)";
 
-/// Returns the parts of `statement` that the sessions must cache under these plans.
+/// Returns the statements whose plans the sessions must cache in advance, if `plans` asks for
+/// `statement` to run with a cached plan. If `statement` is a script, it is split into single
+/// statements. Only commands that can use a cached plan are returned.
 pub(crate) fn cacheable_parts(statement: &Statement, plans: &[PlanChoice]) -> Vec<Statement> {
     if !plans.contains(&PlanChoice::Cached(statement.sql.clone())) {
         return Vec::new();
@@ -57,7 +62,8 @@ pub(crate) fn cacheable_parts(statement: &Statement, plans: &[PlanChoice]) -> Ve
 }
 
 impl ForcedPlans {
-    /// Notes the parts of `statement` that the sessions must cache.
+    /// Declares that the run will send `statement`. If it is to run with a cached plan, this
+    /// records the statements that every session must cache in advance.
     pub(super) fn announce(&mut self, statement: &Statement) {
         let parts = cacheable_parts(statement, &self.requested);
         self.announced += usize::from(!parts.is_empty());
@@ -70,8 +76,10 @@ impl ForcedPlans {
 }
 
 impl LiveHarness {
-    /// Runs the announced statements in each session that is outside a transaction, unless a
-    /// statement of the schedule is in flight.
+    /// Makes each session that is outside a transaction cache the plans that the run needs, by
+    /// executing the declared statements and rolling them back. Does nothing while a statement of
+    /// the schedule is in flight, behind a pooler, or once no statement that needs a cached plan
+    /// remains to be sent.
     pub(super) fn cache_statements(&mut self) -> Result<(), HarnessError> {
         let is_running = self
             .sessions
@@ -110,7 +118,8 @@ async fn cache_in_session(
     cache(execute, statements).await
 }
 
-/// Runs statements without a lasting effect. `execute` runs one in a session that is idle.
+/// Executes each of `statements` and undoes its effects, so that the session caches their plans.
+/// `execute` runs one SQL statement in that session, which must be idle.
 pub(crate) async fn cache(
     mut execute: impl AsyncFnMut(&str, &[Value]) -> Result<QueryResult, DbError>,
     statements: &[Statement],

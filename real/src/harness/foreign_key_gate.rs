@@ -1,12 +1,16 @@
-//! The [gates](super::gate) before the rows that PostgreSQL locks for a foreign key.
+//! Pauses a statement before the rows that PostgreSQL locks for a foreign key. A
+//! [gate](super::gate) is a function call at which a statement can be made to wait.
 //!
-//! Checks and referential actions use the table itself, so they bypass the view that holds other
-//! statements. PostgreSQL runs them as triggers, in the order of their names. Each therefore gets a
-//! trigger whose name sorts just before its own, which looks up the rows that it will lock and
-//! passes the gate of the first. The gate of each further row is passed when the preceding one has
-//! been changed. None of this locks a row, as a `BEFORE` trigger would.
+//! Other statements reach the gate of a row through a view that replaces the table. Foreign key
+//! checks and referential actions use the table itself, so they bypass that view. PostgreSQL runs
+//! them as internal triggers, in the order of their names. This module therefore adds a trigger
+//! whose name sorts just before that of each internal trigger. It looks up the rows that the
+//! internal trigger will lock, and calls the gate of the first row. The gate of each further row is
+//! called when the preceding row has been changed. None of this locks a row, as a `BEFORE` trigger
+//! would.
 
-/// The functions of the triggers. A place is the OID of a table and the `ctid` of a row.
+/// Creates the functions of the triggers that pause a statement before a row that a foreign key
+/// locks. In them, a `place` identifies a row by the OID of its table and its `ctid`.
 pub(super) const FUNCTIONS: &str = r"
 CREATE FUNCTION rowlock_gate.place(place text) RETURNS boolean LANGUAGE sql STRICT AS $$
     SELECT rowlock_gate.row(split_part(place, ' ', 1)::oid, split_part(place, ' ', 2)::tid)
@@ -31,8 +35,12 @@ BEGIN
 END $$;
 ";
 
-/// Generates the triggers for the rows of the table `$1`. The condition of an `AFTER` trigger is
-/// evaluated as soon as the row has changed, so the last of them never needs to fire.
+/// A query that generates the triggers which can pause a statement before a foreign key locks a row
+/// of the table `$1`.
+///
+/// The trigger `~rowlock_next_row` does its work in its `WHEN` condition, and never fires.
+/// PostgreSQL evaluates the condition of an `AFTER` trigger as soon as a row has changed, which is
+/// just before the next row is locked.
 pub(super) const TRIGGERS: &str = r#"
 WITH gated AS (
     SELECT oid FROM pg_class WHERE relname = $1 AND relkind = 'r'

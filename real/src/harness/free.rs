@@ -12,7 +12,9 @@ use rowlock_scenarios::replay::free::FreeHarness;
 use super::delete_triggers::{DeleteTriggers, STORED_PROGRAMS};
 use super::{LiveHarness, POLL, Server, harness_error, session_id, with_context};
 
-/// The `deadlock_timeout` that keeps a round short, if no timeout of its processes is in the way.
+/// A short `deadlock_timeout` for the rounds in which processes run without a schedule, so that a
+/// deadlock does not make a round slow. It is not used if it could make a deadlock check precede a
+/// timeout that the processes have set.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// How long a session whose client has disconnected may keep running before it is terminated.
@@ -47,7 +49,8 @@ BEGIN
 END
 $do$";
 
-/// The query whose result [`mysql_delays`] needs.
+/// A query that lists the tables of a MySQL database. Its result is the first argument of
+/// [`mysql_delays`].
 pub(crate) const MYSQL_TABLES: &str = "SELECT CAST(table_name AS CHAR) \
     FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE'";
 
@@ -78,7 +81,7 @@ impl LiveHarness {
                     DeleteTriggers::new(&self.own_query(STORED_PROGRAMS)?, self.may_replace);
                 mysql_delays(&self.own_query(MYSQL_TABLES)?, &deletes)
             }
-            // Only one connection writes at a time.
+            // Delays would not help on SQLite, where only one connection writes at a time.
             Dialect::Sqlite => Vec::new(),
         };
         for sql in statements {

@@ -32,13 +32,16 @@ use super::poll::poll_until;
 use super::{foreign_key_gate, index_gate, with_context};
 use crate::session::LiveSession;
 
-/// The maximum time that a session may take to leave a gate that was opened.
+/// The maximum time to wait until a paused session has woken up, after the lock that paused it has
+/// been released.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gate functions. `pass_counted` numbers the calls within one statement.
+/// Creates the functions that pause a statement on PostgreSQL. Each is a *gate*: it briefly takes
+/// an advisory lock, so the statement waits there if Rowlock holds that lock. `pass_counted`
+/// numbers its calls within one statement, so that Rowlock can stop a particular call.
 ///
-/// A wait at a gate stands for time that the statement spends working. Its `statement_timeout` counts
-/// that time, but its `lock_timeout` must not.
+/// A wait at a gate simulates time that the statement spends working. It therefore counts toward
+/// the session's `statement_timeout`, but must not count toward its `lock_timeout`.
 const POSTGRES_FUNCTIONS: &str = r"
 CREATE SCHEMA rowlock_gate;
 CREATE FUNCTION rowlock_gate.pass(name text) RETURNS boolean LANGUAGE plpgsql
@@ -68,7 +71,9 @@ CREATE FUNCTION rowlock_gate.entry(name text, anyelement) RETURNS boolean LANGUA
 GRANT USAGE ON SCHEMA rowlock_gate TO PUBLIC;
 ";
 
-/// Generates the view for the table `$1`, or for the root of its partition hierarchy.
+/// A query that generates a script to rename the table `$1`, and to put a view with the old name in
+/// its place. The view calls a function for each row, at which a statement can be paused before it
+/// locks that row. If `$1` is a partition, the root of its partition hierarchy is replaced instead.
 const POSTGRES_VIEW: &str = "
 SELECT format('ALTER TABLE %1$I.%2$I RENAME TO %3$I; CREATE VIEW %1$I.%2$I AS SELECT * \
 FROM %1$I.%3$I gated WHERE rowlock_gate.row(gated.tableoid, gated.ctid); \
@@ -77,13 +82,16 @@ FROM pg_class c JOIN pg_class root ON root.oid = coalesce(pg_partition_root(c.oi
 JOIN pg_namespace n ON n.oid = root.relnamespace
 WHERE c.relname = $1 AND c.relkind = 'r' AND root.relname NOT LIKE 'rowlock\\_gated\\_%'";
 
-/// Generates the insert trigger for the table `$1`. Its name makes it fire after the user's.
+/// A query that generates the trigger which can pause an insert into the table `$1`. `$2` is the
+/// name of the pause point. Triggers fire in the order of their names, so the `~` makes this one
+/// fire after the user's triggers.
 const POSTGRES_TRIGGER: &str = "
 SELECT format('CREATE TRIGGER \"~rowlock_gate\" BEFORE INSERT ON %s FOR EACH ROW \
 EXECUTE FUNCTION rowlock_gate.counted(%L)', oid::regclass, $2::text)
 FROM pg_class WHERE relname = $1 AND relkind = 'r'";
 
-/// A gate that the keeper has closed for one session.
+/// A point at which one session will pause (a *closed gate*), because Rowlock's own session holds
+/// the advisory lock that the statement needs there.
 #[derive(Debug)]
 struct ClosedGate {
     session: SessionId,
@@ -91,11 +99,13 @@ struct ClosedGate {
     point: PreemptionPoint,
     /// The name of the advisory lock.
     lock: String,
-    /// Whether the session is waiting at the gate.
+    /// Whether the session has reached this point, and is waiting for the advisory lock.
     is_reached: bool,
 }
 
-/// The gates of one run.
+/// The *gates* of one run: triggers, views and indexes that Rowlock has added in order to pause
+/// statements midway. A statement takes an advisory lock at each gate. Rowlock *closes* a gate by
+/// holding that lock in its own session, the `keeper`, and *opens* the gate by releasing it.
 #[derive(Debug)]
 pub(crate) struct Gates {
     keeper: LiveSession,
@@ -105,17 +115,20 @@ pub(crate) struct Gates {
     passed: Vec<(SessionId, PreemptionPoint)>,
 }
 
-/// Returns whether a gate implements the point.
+/// Returns whether a statement can be paused at `point` with a *gate*, which makes it wait for a
+/// lock that Rowlock holds.
 pub(crate) fn has_gate(dialect: Dialect, point: &PreemptionPoint) -> bool {
     dialect != Dialect::Sqlite && (has_schema_gate(point) || has_metadata_gate(dialect, point))
 }
 
-/// Returns whether the point needs a [`MetadataGate`].
+/// Returns whether `point` lies between two table locks on MySQL or MariaDB. Pausing a statement
+/// there needs a [`MetadataGate`].
 pub(crate) fn has_metadata_gate(dialect: Dialect, point: &PreemptionPoint) -> bool {
     point.kind == PointKind::TableLock && matches!(dialect, Dialect::MySql | Dialect::MariaDb)
 }
 
-/// Returns whether a gate in the schema implements the point.
+/// Returns whether a statement can be paused at `point` by adding a trigger, a view or an index to
+/// the schema.
 fn has_schema_gate(point: &PreemptionPoint) -> bool {
     matches!(
         point.kind,
@@ -123,7 +136,8 @@ fn has_schema_gate(point: &PreemptionPoint) -> bool {
     ) || index_gate::supports(point)
 }
 
-/// Returns the table or index of a point that has a gate.
+/// Returns the name of the table or index that `point` refers to, without the part that identifies
+/// a row.
 fn table(dialect: Dialect, point: &PreemptionPoint) -> &str {
     let object = &*point.object;
     let index = object.split_once(" (").map_or(object, |(name, _)| name);
@@ -135,13 +149,16 @@ fn table(dialect: Dialect, point: &PreemptionPoint) -> &str {
     }
 }
 
-/// Returns the name of a trigger's gate, without the number of the call.
+/// Returns the name of the pause point that a trigger implements, such as `Insert job`. The name of
+/// its advisory lock is this name followed by the number of the call within the statement.
 fn counted_name(dialect: Dialect, point: &PreemptionPoint) -> String {
     format!("{:?} {}", point.kind, table(dialect, point))
 }
 
 impl Gates {
-    /// Adds the gates for `points` to the schema. See [`DeleteTriggers::new`] for `clients_replace`.
+    /// Adds the triggers, views and indexes (*gates*) that can pause statements at `points` to the
+    /// schema. `keeper` is the session that will hold the locks for which paused statements wait.
+    /// See [`DeleteTriggers::new`] for `clients_replace`.
     pub(crate) async fn install(
         keeper: LiveSession,
         metadata: Option<MetadataGate>,
@@ -157,7 +174,7 @@ impl Gates {
         };
         let mut points: Vec<&PreemptionPoint> =
             points.iter().filter(|p| has_schema_gate(p)).collect();
-        // Triggers first, because a view takes over the name of its table.
+        // Create the triggers before the views, because creating a view renames its table.
         points.sort_by_key(|point| (point.kind == PointKind::Row, counted_name(dialect, point)));
         points.dedup_by_key(|point| counted_name(dialect, point));
         if dialect == Dialect::Postgres {
@@ -216,7 +233,8 @@ impl Gates {
         result.map_err(with_context("the session that holds the gates failed"))
     }
 
-    /// Calls a lock function of the server on a gate's lock.
+    /// Takes, releases or examines the advisory lock that pauses a session, as `function` selects.
+    /// `at` is an index into `closed`. Returns the result of the server's function as a boolean.
     async fn call(&mut self, function: LockFunction, at: usize) -> Result<bool, HarnessError> {
         let ClosedGate { backend, lock, .. } = &self.closed[at];
         let id = *backend;
@@ -255,8 +273,9 @@ impl Gates {
         self.passed.retain(|(other, _)| *other != session);
     }
 
-    /// Closes the gates for these points, each given with its session and backend ID, and opens all
-    /// others at which no session is waiting.
+    /// Arranges for statements to pause at the `selected` points, each of which is given with its
+    /// session and backend ID. This cancels all pauses that were selected earlier, except those at
+    /// which a session is already waiting.
     pub(crate) async fn select(
         &mut self,
         selected: &[(SessionId, i64, &PreemptionPoint)],
@@ -289,7 +308,9 @@ impl Gates {
         if dialect == Dialect::Postgres && point.kind == PointKind::Row {
             return point.object.to_string();
         }
-        // A point is numbered within its step, but a trigger counts within the statement.
+        // `occurrence` counts within one step of the schedule, which ends at a pause, but the
+        // trigger counts from the start of the statement. So add the occurrences of the statement's
+        // earlier pauses.
         let name = counted_name(dialect, point);
         let earlier = self
             .passed
@@ -299,7 +320,8 @@ impl Gates {
         format!("{name} #{}", earlier + point.occurrence)
     }
 
-    /// Returns the sessions that are waiting at a gate.
+    /// Returns the sessions whose statements are paused, because they wait for a lock that Rowlock
+    /// holds for that purpose.
     pub(crate) async fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         let mut paused: Vec<Paused> = Vec::new();
         if let Some(gate) = &mut self.metadata {
@@ -322,7 +344,8 @@ impl Gates {
         Ok(paused)
     }
 
-    /// Opens the gate at which a session is waiting, if there is one. Returns whether there is.
+    /// Lets the paused statement of a session continue, by releasing the lock for which it waits.
+    /// Returns whether the session was paused.
     pub(crate) async fn open(&mut self, session: SessionId) -> Result<bool, HarnessError> {
         if let Some(gate) = &mut self.metadata
             && gate.open(session).await?
@@ -344,7 +367,8 @@ impl Gates {
     }
 }
 
-/// An operation of the keeper on the lock of a gate.
+/// An operation on the advisory lock that pauses a statement. `Close` takes the lock, `Open`
+/// releases it, and `IsReached` asks whether the statement is waiting for it.
 #[derive(Clone, Copy)]
 enum LockFunction {
     Close,
@@ -352,7 +376,8 @@ enum LockFunction {
     IsReached,
 }
 
-/// Returns the script that creates the triggers for a point on MySQL or MariaDB.
+/// Returns the script that creates the triggers which can pause a statement at `point` on MySQL or
+/// MariaDB. `number` makes the names of the triggers and of their variables unique.
 fn innodb_triggers(
     dialect: Dialect,
     point: &PreemptionPoint,

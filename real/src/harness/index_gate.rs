@@ -11,7 +11,8 @@
 
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 
-/// Returns whether the gate of a point is an index.
+/// Returns whether `point` lies before an index entry or an exclusion check. A statement is paused
+/// at such a point by the predicate of a partial index.
 pub(super) fn supports(point: &PreemptionPoint) -> bool {
     matches!(
         point.kind,
@@ -19,11 +20,13 @@ pub(super) fn supports(point: &PreemptionPoint) -> bool {
     )
 }
 
-/// Generates the statements that add the gate `$2` before the index `$1`, or with `$3` before the
-/// check of that exclusion constraint. Each must run in a transaction of its own.
+/// A query that generates the statements which add a pause point named `$2` before a row is added
+/// to the index `$1`. If `$3` is true, the pause is instead before the check of that exclusion
+/// constraint. Each generated statement must run in a transaction of its own.
 ///
-/// The predicate takes a column, or it would be evaluated only once. An indexed column is preferred,
-/// so that the same updates remain heap-only.
+/// The pause happens in the predicate of an added partial index. The predicate must refer to a
+/// column, or PostgreSQL would evaluate it only once. A column that is already indexed is
+/// preferred, so that the new index does not prevent any heap-only tuple (HOT) update.
 pub(super) const STATEMENTS: &str = "
 WITH target AS (
     SELECT i.indrelid, i.indexrelid, 'rowlock_copy_' || md5(c.relname) AS copy,

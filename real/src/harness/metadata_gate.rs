@@ -1,14 +1,16 @@
-//! Holds a schema change on MySQL or MariaDB between two metadata locks.
+//! Pauses a schema change on MySQL or MariaDB between two metadata locks.
 //!
-//! No SQL runs between the locks, so the statement is caught at the first of them: a further session
-//! (the *reader*) keeps that table open `FOR UPDATE` in a transaction. A waiting request keeps out
-//! later statements just as a granted one does, so other sessions cannot tell the difference.
+//! No SQL runs between the locks, so the statement is stopped while it requests the first of them.
+//! For that, another session (the *reader*) keeps the table open with `FOR UPDATE` in a
+//! transaction. A waiting lock request blocks later statements just as a granted lock does, so
+//! other sessions cannot tell the difference.
 //!
-//! An `ALTER TABLE` that copies its table or works in place locks it before that work and again
-//! after it. To catch it at the second request, a plain reader takes over from the first one.
+//! An `ALTER TABLE` that copies its table or works in place locks the table before that work, and
+//! again after it. To stop it at the second request, a second reader with a plain `SELECT` takes
+//! over from the first reader.
 //!
-//! An upgradable lock waits for no reader, so a pause after it is missed or comes late, which the
-//! comparison of the results reveals.
+//! A reader does not block an upgradable lock, so a pause after such a lock is missed or comes
+//! late. The comparison of the server's results with the schedule reveals that.
 
 use std::time::Duration;
 
@@ -23,26 +25,29 @@ use crate::session::LiveSession;
 
 const CANNOT_PAUSE: &str = "cannot pause a statement between metadata locks";
 
-/// The maximum time that a session may take to start waiting, or a reader to get its table.
+/// The maximum time to wait until a session has started to wait for a metadata lock, or until one
+/// of Rowlock's own sessions has got such a lock.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far a statement has come toward its pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// It will wait for the table once before the request at which it pauses.
+    /// The statement is an `ALTER TABLE` that is to pause at its final lock, after it has built the
+    /// table. It will first wait for its initial lock, which must be granted.
     BeforeBuild,
-    /// Its next wait for the table is the pause.
+    /// The statement's next wait for the table's metadata lock is the place at which it is to
+    /// pause.
     BeforePause,
     Paused,
 }
 
-/// The statement for which the gate is closed.
+/// A statement that is to pause between two metadata locks, or has paused there.
 #[derive(Debug)]
 struct Pause {
     session: SessionId,
     backend: i64,
     point: PreemptionPoint,
-    /// The table on which it is caught.
+    /// The table that Rowlock keeps locked in order to stop the statement.
     table: String,
     progress: Progress,
 }
@@ -50,13 +55,15 @@ struct Pause {
 /// The means of pausing one statement at a time between metadata locks.
 #[derive(Debug)]
 pub(crate) struct MetadataGate {
-    /// Holds the table while the gate is closed.
+    /// The session that keeps a table open in a transaction, so that the statement to be paused has
+    /// to wait for the table's metadata lock.
     reader: LiveSession,
     next_reader: LiveSession,
     closed: Option<Pause>,
 }
 
-/// Returns the script that keeps `table` open, where a dot separates it from its database.
+/// Returns a script that begins a transaction and reads `table`, so that the session keeps a
+/// metadata lock on it. `table` may have the form `database.table`.
 fn read_script(table: &str) -> String {
     let table = table.replace('`', "``").replacen('.', "`.`", 1);
     let seconds = WAIT_TIMEOUT.as_secs();
@@ -64,7 +71,8 @@ fn read_script(table: &str) -> String {
 }
 
 impl MetadataGate {
-    /// Creates an open gate from two new sessions.
+    /// Creates the pausing mechanism from two new sessions, which will hold the metadata locks. No
+    /// statement is paused until `select` is called.
     pub(crate) fn new(reader: LiveSession, next_reader: LiveSession) -> MetadataGate {
         MetadataGate {
             reader,
@@ -73,8 +81,9 @@ impl MetadataGate {
         }
     }
 
-    /// Closes the gate for the first of these points that lies between table locks, and otherwise
-    /// opens it. It stays as it is while a statement is paused.
+    /// Arranges for a statement to pause at the first point in `selected` that lies between table
+    /// locks, by locking its table. Each entry has a session, its backend ID and a point. This
+    /// cancels any pause that was selected earlier. It does nothing while a statement is paused.
     pub(crate) async fn select(
         &mut self,
         selected: &[(SessionId, i64, &PreemptionPoint)],
@@ -112,7 +121,9 @@ impl MetadataGate {
         Ok(())
     }
 
-    /// Returns the session that is paused, if any, after leading it as far as it has asked to go.
+    /// Returns the session that is paused between metadata locks, if any. If an `ALTER TABLE` is
+    /// waiting for its initial lock, but is to pause at its final one, this first lets it proceed
+    /// to that lock.
     pub(crate) async fn paused(&mut self) -> Result<Option<Paused>, HarnessError> {
         let Some(mut pause) = self.closed.take() else {
             return Ok(None);
@@ -147,15 +158,18 @@ impl MetadataGate {
         (pause.progress == Progress::Paused).then_some(pause.session)
     }
 
-    /// Grants the first request of an `ALTER TABLE`, and awaits its second.
+    /// Lets a waiting `ALTER TABLE` get its initial metadata lock and build the table. Then waits
+    /// until it is blocked at its final lock, for which a second session of Rowlock keeps the table
+    /// open.
     async fn begin_build(&mut self, pause: &Pause) -> Result<(), HarnessError> {
         let read = self.next_reader.start_batch(&read_script(&pause.table));
-        // The next reader queues behind an in-place build, and passes a copy.
+        // If the `ALTER TABLE` works in place, the read of `next_reader` has to wait behind it. If
+        // it copies the table, the read succeeds at once.
         let is_queued = async || self.is_waiting(self.next_reader.backend()).await;
         let read = await_queued(read, WAIT_TIMEOUT, is_queued).await?;
         self.release().await?;
         if let Some(read) = read {
-            // If it has failed, the statement does not pause.
+            // If the read has failed, the `ALTER TABLE` simply does not pause.
             let _ = read.await;
         }
         std::mem::swap(&mut self.reader, &mut self.next_reader);

@@ -61,17 +61,21 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial and maximum intervals at which the server is polled for blocked sessions.
 const POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(10));
 
-/// The deadlock timeouts of planned victims and of all other sessions.
+/// The values of PostgreSQL's `deadlock_timeout` with which a replay controls which session is
+/// aborted in a deadlock.
 ///
-/// The server checks for a deadlock once per wait, when the timeout expires. The victim is the
-/// first session to check after the cycle has formed. Planned victims therefore check soon, but not
-/// before the schedule has closed the cycle. Other sessions never check during a schedule. Neither
-/// value applies if that would [reorder](rowlock_scenarios::replay::deadlines) a check and a timeout.
+/// The server checks for a deadlock once per wait, when this timeout expires. The victim is the
+/// first session to check after the cycle has formed. A session that the schedule names as a victim
+/// therefore gets a short timeout, though long enough for the schedule to close the cycle first.
+/// All other sessions get one so long that they never check during a schedule.
+///
+/// Neither value is used if it could [change](rowlock_scenarios::replay::deadlines) whether a
+/// deadlock check or a timeout such as `lock_timeout` ends a wait first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlockTimeouts {
-    /// The timeout of planned victims.
+    /// The `deadlock_timeout` of the sessions that the schedule aborts in a deadlock.
     pub victim: Duration,
-    /// The timeout of all other sessions.
+    /// The `deadlock_timeout` of the sessions that must not become the victim of a deadlock.
     pub other: Duration,
 }
 
@@ -96,16 +100,20 @@ pub struct LiveHarness {
     table_gate: Option<TableGate>,
     /// The point at which each session pauses in its next step.
     pauses: Vec<(SessionId, PreemptionPoint)>,
-    /// See [`Pauses::exact_pauses`].
+    /// The points at which statements have been paused exactly where the schedule asks, and not
+    /// only approximately. See [`Pauses::exact_pauses`].
     exact_pauses: Vec<PreemptionPoint>,
     /// Whether a statement in flight may terminate other sessions.
     may_terminate: bool,
     /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
     plans: plans::ForcedPlans,
-    /// Whether an announced statement [may replace](delete_triggers::may_replace) rows.
+    /// Whether any statement that the run has declared in advance [may
+    /// be](delete_triggers::may_replace) a MySQL `REPLACE`. Adding a `DELETE` trigger would then
+    /// change the locks that it takes.
     may_replace: bool,
-    /// The copy of the rows that free rounds start from, if there is one.
+    /// The saved copy of the initial rows, if there is one. It is restored before each round in
+    /// which the processes run freely, without a schedule.
     saved_rows: Option<Vec<restore::SavedTable>>,
     server: Server,
     runtime: Runtime,

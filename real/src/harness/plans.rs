@@ -21,14 +21,16 @@ pub(super) struct ForcedPlans {
     pub(super) requested: Vec<PlanChoice>,
     /// The statements of the run that every session must have cached.
     pub(super) cached: Vec<Statement>,
-    /// How many times a run sends a statement with such parts.
+    /// The number of times that a run sends a statement which is to use a cached plan.
     pub(super) announced: usize,
-    /// How many of those the current run has yet to send.
+    /// The number of statements with a cached plan that the current run has yet to send.
     pub(super) unsent: usize,
-    /// The requested plans whose statement was sent without forcing.
+    /// The requested plans that could not be forced, so that their statements ran with whichever
+    /// plan the server chose.
     pub(super) unforced: Vec<PlanChoice>,
-    /// For each session, the statements that restore its settings. They are sent before its next
-    /// statement, because the forced one may block for a long time.
+    /// For each session, the statements that restore the settings which were changed to force a
+    /// plan. They are sent just before the session's next statement, and not at once, because the
+    /// statement with the forced plan may block for a long time.
     pending_cleanup: BTreeMap<SessionId, Vec<String>>,
 }
 
@@ -37,7 +39,8 @@ impl ForcedPlans {
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
         self.unsent = self.announced;
-        // No statement is sent for the purge, so `rewrite` would not notice it.
+        // This timing of InnoDB's purge cannot be forced. Record that here, because it belongs to
+        // no statement, so `rewrite` would never see it.
         let purge = PlanChoice::PurgeDuringWait;
         if self.requested.contains(&purge) {
             self.unforced.push(purge);
@@ -92,13 +95,16 @@ impl ForcedPlans {
 }
 
 impl LiveHarness {
-    /// Prepares an idle session for `statement`, and returns the statement to send in its place.
+    /// Makes the server use the query plan that the schedule requests for `statement`, if any. This
+    /// may change the settings of the idle session. Returns the statement to send in place of
+    /// `statement`, which may have been rewritten.
     pub(super) fn force_plans(
         &mut self,
         session: SessionId,
         statement: &Statement,
     ) -> Result<Statement, HarnessError> {
-        // A closed gate would stop the statements that fill the caches.
+        // Skip this if triggers for pausing statements are installed, because they could also pause
+        // the statements that fill the plan caches.
         if self.gates.is_none() {
             self.cache_statements()?;
         }
@@ -110,7 +116,8 @@ impl LiveHarness {
             let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
                 continue;
             };
-            // In both cases the statement fails in the same way, and the rollback or the end of the
+            // An error is ignored if the transaction has already failed or the connection is lost.
+            // The client's statement then fails in the same way, and the rollback or the end of the
             // session restores the settings.
             if *error.code != *IN_FAILED_TRANSACTION && error.class != ErrorClass::ConnectionLost {
                 return Err(with_context(&format!("cannot force a plan with `{sql}`"))(

@@ -8,7 +8,7 @@ use rowlock_scenarios::harness::HarnessError;
 
 use crate::session::Pending;
 
-/// The pause between two queries, which leaves the server time to get there.
+/// The pause between two polling queries, which gives the server time to reach the awaited state.
 const INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits until `is_reached` returns true, or until `limit` has passed.
@@ -23,8 +23,9 @@ pub(super) async fn poll_until(
     Ok(())
 }
 
-/// Waits, for at most `limit`, until a request for a lock `is_queued` or has ended. Returns the
-/// request unless it has ended.
+/// Waits until a statement that requests a lock has either finished or, according to `is_queued`,
+/// joined the lock's queue. Waits for at most `limit`. Returns `request` if it is still pending,
+/// and `None` if it has finished.
 pub(super) async fn await_queued(
     request: Pending<BatchResult>,
     limit: Duration,

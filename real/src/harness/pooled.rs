@@ -31,7 +31,10 @@ struct ServerConnection {
     user: Option<SessionId>,
 }
 
-/// A pooler, its keepers and the sessions waiting for a server connection.
+/// Controls which server connection of a PgBouncer each session gets. It occupies every unassigned
+/// server connection with an open transaction of a client of its own (a *keeper*), and ends that
+/// transaction to hand the connection to a session. It also queues the sessions that wait for a
+/// connection.
 #[derive(Debug)]
 pub(crate) struct PoolController {
     // Field order matters: the keepers must be dropped before the pooler.
@@ -89,8 +92,9 @@ impl PoolController {
         self.queue.iter().any(|(queued, _)| *queued == session)
     }
 
-    /// Returns the server connections that can be chosen: all free ones, but only the first of the
-    /// unused ones.
+    /// Returns the indexes of the free server connections that a session can be assigned.
+    /// Connections that have never been used are interchangeable, so only the first of those is
+    /// included.
     fn free_connections(&self) -> Vec<u8> {
         let mut fresh = false;
         let slots = self.connections.iter().zip(0u8..);
@@ -212,7 +216,9 @@ impl PoolController {
         self.connections.iter().map(|slot| slot.backend)
     }
 
-    /// Returns the queued sessions if a server connection is free.
+    /// Returns the sessions in the pooler's queue, if a server connection is free. They count as
+    /// paused and not as blocked, because they wait only for the schedule to assign them a
+    /// connection. If no connection is free, the list is empty.
     pub(super) fn paused(&self) -> Vec<Paused> {
         if self.free_connections().is_empty() {
             return Vec::new();
@@ -248,7 +254,8 @@ async fn run_script(holder: &mut LiveSession, script: &str) -> Result<QueryResul
     }
 }
 
-/// Begins a keeper's transaction and returns the process ID of its backend.
+/// Begins a transaction on one of Rowlock's own clients of the pooler, so that it occupies a free
+/// server connection. Returns the process ID of that connection's backend.
 async fn occupy_connection(holder: &mut LiveSession) -> Result<i64, HarnessError> {
     let context = "a keeper cannot acquire a server connection";
     // The isolation level and the timeout that a session has left on the connection must not apply.

@@ -173,18 +173,25 @@ impl PostgresHarness {
         self.may_set_timeout
     }
 
-    /// See [`Harness::plan_deadlines`](rowlock_scenarios::harness::Harness::plan_deadlines).
+    /// Derives the timeouts of each process, such as `lock_timeout`, from the SQL that it will run.
+    /// Returns them if they keep the harness from choosing deadlock victims with
+    /// `deadlock_timeout`, and otherwise `None`. See
+    /// [`Harness::plan_deadlines`](rowlock_scenarios::harness::Harness::plan_deadlines).
     pub(super) fn plan_deadlines(&mut self, sql: &PlannedSql) -> Option<Vec<Timeouts>> {
         self.planned_timeouts = Settings::planned_timeouts(sql, self.default_timeouts);
         (!self.selects_victims()).then(|| self.planned_timeouts.clone())
     }
 
-    /// Returns whether the sessions of this run may get these values of `deadlock_timeout`.
+    /// Returns whether the sessions of this run may get the values in `wanted` as their
+    /// `deadlock_timeout`. They may not if that could change whether a deadlock check or one of
+    /// their own timeouts ends a wait first.
     pub(super) fn can_scale(&self, wanted: &[Duration]) -> bool {
         can_scale(&self.planned_timeouts, wanted)
     }
 
-    /// Returns whether `deadlock_timeout` selects the victims of this run.
+    /// Returns whether this run chooses the victim of a deadlock by giving it a shorter
+    /// `deadlock_timeout` than the other sessions. That is not possible if the processes' own
+    /// timeouts would interfere.
     fn selects_victims(&self) -> bool {
         self.can_scale(&[self.timeouts.victim, self.timeouts.other])
     }
@@ -249,9 +256,11 @@ impl PostgresHarness {
         Ok(())
     }
 
-    /// Sets whether all sessions in a sandbox bypass row-level security. Only the setup does, so that it
-    /// can insert the rows of every tenant. It cannot assume another role for that, because a view
-    /// that such a role owned would bypass the policies for the processes too.
+    /// Sets whether all sessions on a sandboxed temporary server bypass row-level security. This is
+    /// turned on only during the setup, so that the setup can insert the rows of every tenant.
+    ///
+    /// The setup cannot switch to a privileged role instead. That role would own the views that the
+    /// setup creates, and these would then bypass the policies for the processes under test too.
     pub(crate) async fn exempt_from_policies(
         &mut self,
         is_exempt: bool,
@@ -387,8 +396,9 @@ impl PostgresHarness {
         self.deferred.resume(|_| true);
     }
 
-    /// Returns whether backends can be suspended. This requires a throwaway server on which they
-    /// wait only for locks, so no pooler may be in use.
+    /// Returns whether the harness may suspend backends with a signal. The server must be a
+    /// temporary one, and no pooler may be in use, because a backend is suspended only while it
+    /// waits for a lock.
     pub(super) fn can_suspend(&self) -> bool {
         let ours = matches!(self.ownership, Ownership::Server { .. });
         ours && self.pool_size == 0

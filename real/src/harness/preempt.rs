@@ -14,7 +14,8 @@ use super::{KEEPER, LiveHarness, Server, harness_error, session_id, with_context
 use crate::session::LiveSession;
 
 impl LiveHarness {
-    /// Sends a statement, in parts if the point that is selected for its session requires that.
+    /// Sends a statement. If the session is to pause at a point such as the statement's implicit
+    /// commit, the statement is sent in several parts, with the pause between them.
     pub(super) fn start_preemptible(
         &mut self,
         session: SessionId,
@@ -50,7 +51,8 @@ impl LiveHarness {
         Ok(())
     }
 
-    /// Closes the gate between table locks, if the step that a session is about to take pauses there.
+    /// If the session's next step is to pause between two table locks, takes the conflicting lock
+    /// that will stop its statement there.
     pub(super) fn close_table_gate(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let backend = self.slot(session)?.session.backend();
         let selected = self.pauses.iter().find(|(of, _)| *of == session);
@@ -130,7 +132,8 @@ impl Pauses for LiveHarness {
             }
             let gates = Gates::install(keeper, metadata, &gated, self.may_replace);
             self.gates = Some(self.runtime.block_on(gates)?);
-            // The gates have invalidated the cached plans, and none of them is closed yet.
+            // The schema changes for the pause points have invalidated the cached plans. Cache them
+            // again now, while no statement can be paused yet.
             self.cache_statements()?;
         }
         Ok(())

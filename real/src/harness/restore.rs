@@ -1,4 +1,5 @@
-//! Restores the rows of a database between free rounds, which is much faster than its setup.
+//! Restores the rows of a database between the rounds in which processes run without a schedule.
+//! That is much faster than running the setup again.
 
 use rowlock_model::{Dialect, Row};
 use rowlock_scenarios::harness::Harness;
@@ -6,9 +7,9 @@ use rowlock_scenarios::harness::Harness;
 use super::LiveHarness;
 use super::mysql::quote_identifier;
 
-/// Copies every table and sequence, and creates a function that copies them back without firing
-/// triggers. Fails if the database has state that the function would not restore, or would compute
-/// again.
+/// A script that copies every table and sequence, and creates a function that copies them back
+/// without firing triggers. It fails if the database has state that the function could not restore
+/// exactly, such as materialized views, stored generated columns or large objects.
 const POSTGRES_SAVE: &str = r"
 DO $do$
 DECLARE t record; body text := '';
@@ -40,8 +41,9 @@ BEGIN
 END
 $do$";
 
-/// Lists the user's triggers, which MySQL cannot disable, and the sequences and the tables of other
-/// databases, which are not copied.
+/// A query that returns a row if a MySQL database cannot be reset by restoring its rows. That is so
+/// if it has triggers of the user, which MySQL cannot disable. It is also so if there are sequences
+/// or tables in other databases, because those are not copied.
 const MYSQL_OBSTACLES: &str = r"
 SELECT 1 FROM information_schema.triggers
 WHERE trigger_schema = DATABASE() AND trigger_name NOT LIKE 'rowlock\_delay\_%'
@@ -62,7 +64,7 @@ ORDER BY 1, c.ordinal_position";
 pub(crate) struct SavedTable {
     name: String,
     state: Vec<Row>,
-    /// The statements that restore it.
+    /// The statements that restore the table's rows and its `AUTO_INCREMENT` value from the copy.
     script: Vec<String>,
 }
 
@@ -83,7 +85,8 @@ fn table_state(query: Query<'_>, name: &str) -> Option<Vec<Row>> {
     Some(state)
 }
 
-/// Copies MySQL's rows into temporary tables. Returns `None` if they could not be restored.
+/// Copies the rows of all MySQL tables into temporary tables. Returns `None` if this database
+/// cannot be reset by restoring its rows.
 pub(crate) fn copy_mysql_rows(query: Query<'_>) -> Option<Vec<SavedTable>> {
     query(MYSQL_OBSTACLES).filter(Vec::is_empty)?;
     // MySQL caches `AUTO_INCREMENT` values. MariaDB has neither the cache nor the setting.
@@ -140,11 +143,14 @@ pub(crate) fn copy_mysql_rows_back(
     result
 }
 
-/// Empties the tables that have changed since they were saved, which they were without any rows.
+/// Empties each MySQL table that has changed since it was saved in `empty`, and resets its
+/// `AUTO_INCREMENT` value. The tables must have had no rows when they were saved. Returns `None` if
+/// a statement fails.
 pub(crate) fn empty_mysql_tables(query: Query<'_>, empty: &[SavedTable]) -> Option<()> {
     for table in empty {
         if table_state(query, &table.name)? != table.state {
-            // The second statement would insert the rows of a later copy.
+            // Skip the second statement, the `INSERT`. The temporary table that it reads may have
+            // been replaced by a later copy that has rows.
             let mut script = table.script.iter().take(1).chain(&table.script[2..]);
             script.try_for_each(|sql| query(sql).map(drop))?;
         }
@@ -157,7 +163,9 @@ impl LiveHarness {
         Some(self.query(sql).ok()?.ok()?.rows.to_vec())
     }
 
-    /// Copies the rows. Returns `None` if they could not be restored.
+    /// Saves a copy of the current rows, from which they can be restored later. Returns `None` if
+    /// this database cannot be reset in that way. On PostgreSQL the list is empty, because the
+    /// server keeps all the information.
     pub(super) fn copy_rows(&mut self) -> Option<Vec<SavedTable>> {
         match self.dialect() {
             Dialect::Postgres => self.try_query(POSTGRES_SAVE).map(|_| Vec::new()),

@@ -45,13 +45,15 @@ pub(super) struct SplitStatement {
     point: PreemptionPoint,
     current: Option<Part>,
     rest: VecDeque<Part>,
-    /// Whether the last part ends the transaction, so that an error must end it too.
+    /// Whether the last part ends the transaction. If so, and an earlier part fails, the harness
+    /// must send `ROLLBACK` instead.
     ends_transaction: bool,
     result: Option<StatementResult>,
 }
 
 impl SplitStatement {
-    /// Returns whether splitting implements the point.
+    /// Returns whether a statement can be paused at `point` by sending it in several parts, as by
+    /// sending `BEGIN`, the statement and `COMMIT` separately.
     pub(super) fn supports(point: &PreemptionPoint) -> bool {
         match point.kind {
             PointKind::Commit | PointKind::Read | PointKind::JournalSwitch => point.occurrence == 1,
@@ -94,7 +96,9 @@ impl SplitStatement {
         ))
     }
 
-    /// Creates a statement that has sent none of its `parts`. Its head is the first `head_len` bytes.
+    /// Creates a split statement of which no part has been sent yet. The first `head_len` bytes of
+    /// the SQL in `whole` become `Part::Head`, which precedes the pause, and the rest becomes
+    /// `Part::Statement`.
     fn from_parts(
         whole: &Statement,
         head_len: usize,
@@ -126,7 +130,8 @@ impl SplitStatement {
     ) -> Option<SplitStatement> {
         let statements = sql_text::statements(&script.sql, dialect);
         let first = script.sql[statements.first()?.clone()].to_ascii_uppercase();
-        // There is no point after a leading `BEGIN`.
+        // A script cannot be paused directly after a leading `BEGIN`, so that statement is not
+        // counted.
         let begins = first.starts_with("BEGIN");
         let next = statements.get(usize::from(point.occurrence) + usize::from(begins))?;
         let is_implicit = dialect == Dialect::Postgres && !in_transaction && !begins;
@@ -154,8 +159,10 @@ impl SplitStatement {
                 statement.requested_journal_mode()?,
             ))
         })?;
-        // After the return to the normal locking mode, the next access still begins with the lock. A
-        // connection keeps a write-ahead log open anyway.
+        // To keep a read lock during the pause, read in the exclusive locking mode. After the
+        // switch back to the normal mode, SQLite keeps the lock until the next access to the file.
+        // That is not needed when leaving WAL mode, because a connection keeps the write-ahead log
+        // open anyway.
         let read = if mode == "wal" {
             "PRAGMA locking_mode = EXCLUSIVE; SELECT count(*) FROM sqlite_master; \
              PRAGMA locking_mode = NORMAL"
@@ -171,8 +178,9 @@ impl SplitStatement {
         ))
     }
 
-    /// Returns whether the pause is exactly at the point. The point of a script or a procedure may
-    /// be inside one of its statements instead.
+    /// Returns whether splitting pauses the statement exactly at the requested point. That is not
+    /// certain for a script or a procedure call, where the requested point may lie inside one of
+    /// the statements that it runs.
     pub(super) fn is_exact(&self, dialect: Dialect) -> bool {
         let sql = &self.statement.sql;
         let statements = sql_text::statements(sql, dialect);

@@ -19,7 +19,8 @@ use crate::sandbox::Sandbox;
 use crate::session::{DriverConnection, LiveSession};
 use crate::sqlite::{Journal, SqliteTarget};
 
-/// Text that occurs in all SQL that reads the clock, in lowercase and without whitespace.
+/// Substrings of which at least one occurs in any SQL that reads the clock, once that SQL has been
+/// converted to lowercase and stripped of whitespace.
 const CLOCK_FUNCTIONS: [&str; 6] = [
     "'now'",
     "current_",
@@ -37,14 +38,15 @@ pub(super) struct SqliteHarness {
     /// The number of the current run. Each run uses its own file.
     run: u64,
     version: String,
-    /// `None` if sessions use SQLite's own busy handler.
+    /// The state that the sessions share with the harness's replacement for the busy handler. It is
+    /// `None` if the sessions use SQLite's own busy handler.
     file: Option<Arc<FileState>>,
     controls: BTreeMap<SessionId, BusyControl>,
     /// Whether any SQL of the current run may have read the clock.
     has_read_clock: bool,
-    /// The waiters that must not be woken.
+    /// The sessions that are waiting for a lock, and that must not try again yet.
     pub(super) held: Vec<SessionId>,
-    /// The waiter to wake first.
+    /// The session that tries again first, if several are waiting for a lock.
     pub(super) first: Option<SessionId>,
 }
 
@@ -147,7 +149,8 @@ impl SqliteHarness {
         Ok(LiveSession::from_sqlite(link))
     }
 
-    /// Leaves waits to SQLite in the sessions that are opened before the next reset.
+    /// Makes the sessions that are opened from now until the next reset use SQLite's own busy
+    /// handler. The harness then does not control their waits for locks.
     pub(super) fn use_native_busy_handler(&mut self) {
         self.file = None;
     }

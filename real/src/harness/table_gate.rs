@@ -26,7 +26,8 @@ use super::suspend::SuspendedBackends;
 use super::with_context;
 use crate::session::{LiveSession, Pending};
 
-/// The maximum time that the locker's request may take to reach the lock table.
+/// The maximum time to wait until the lock request with which Rowlock stops a statement appears in
+/// `pg_locks`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finds the relation `$1`. The columns are its OID, its quoted name, whether it is a table, its
@@ -37,9 +38,14 @@ SELECT c.oid::bigint, c.oid::regclass::text, c.relkind IN ('r', 'p'), c.relowner
 FROM pg_class c WHERE c.relname = $1 AND c.relpersistence <> 't'
 ORDER BY pg_table_is_visible(c.oid) DESC, c.oid DESC LIMIT 1";
 
-/// Returns the mode that stops a session's first lock on a table, or its upgrade from the modes
-/// `held`. The weakest one lets the earlier locks of the step pass. It must not conflict with a held
-/// mode, or the server would let the session pass the locker in the queue.
+/// Returns the lock mode that Rowlock must request on a table in order to block a session's next
+/// lock on it. `stage` describes that next lock, and `held` lists the modes that the session
+/// already holds.
+///
+/// A first lock is blocked with `ACCESS EXCLUSIVE`. For an upgrade, the result is the weakest mode
+/// that conflicts with the upgrade, so that the session's earlier, weaker locks are still granted.
+/// That mode must not conflict with a mode in `held`, or the server would let the session skip
+/// ahead of Rowlock's request in the queue.
 fn blocking_mode(stage: LockStage, held: &[&str]) -> &'static str {
     let stops = |mode: &TableLockMode| {
         let mut held = held
@@ -68,15 +74,19 @@ struct Pause {
 pub(crate) struct TableGate {
     suspended: SuspendedBackends,
     locker: LiveSession,
-    /// Looks at the locks, which the locker cannot do while it waits.
+    /// The session that queries the state of the locks. `locker` cannot do that while it is waiting
+    /// for a lock itself.
     observer: LiveSession,
-    /// The statement for which the gate is closed, with the locker's request unless it has ended.
+    /// The statement that is to pause in the current step, if any. The second field is the `locker`
+    /// session's conflicting lock request, while that is still pending.
     closed: Option<(Pause, Option<Pending<BatchResult>>)>,
     paused: Vec<Pause>,
 }
 
 impl TableGate {
-    /// Creates an open gate from two new sessions.
+    /// Creates the pausing mechanism from two new sessions. `locker` will take the locks that stop
+    /// statements, and `observer` will query their state. No statement is paused until `close` is
+    /// called.
     pub(crate) fn new(locker: LiveSession, observer: LiveSession) -> TableGate {
         TableGate {
             suspended: SuspendedBackends::default(),
@@ -87,7 +97,8 @@ impl TableGate {
         }
     }
 
-    /// Returns the process ID of the locker.
+    /// Returns the process ID of the session that requests the conflicting locks with which
+    /// statements are stopped.
     pub(crate) fn locker(&self) -> i64 {
         self.locker.backend()
     }
@@ -102,8 +113,11 @@ impl TableGate {
         Ok(result.scalar() == Some(&Value::Bool(true)))
     }
 
-    /// Closes the gate, if `point` lies between table locks. It stops all sessions, so the next step
-    /// must be that of `session`, and [`end_step`](Self::end_step) must follow it.
+    /// Arranges for the statement of `session` to pause at `point`, if that lies between two table
+    /// locks. This requests a conflicting lock on the first of the two tables.
+    ///
+    /// That lock would block any session, so the next step must be that of `session`, and
+    /// [`end_step`](Self::end_step) must be called after it.
     pub(crate) async fn close(
         &mut self,
         session: SessionId,
@@ -144,8 +158,12 @@ impl TableGate {
         Ok(())
     }
 
-    /// Opens the gate, once all sessions are idle or blocked. If the statement has reached it, it
-    /// stays paused. Returns whether the gate was closed, in which case other sessions may now run.
+    /// Releases the table lock that `close` has requested. Call this once all sessions are idle or
+    /// blocked. If the statement to be paused is waiting for that lock, its backend is suspended
+    /// first, so it stays paused.
+    ///
+    /// Returns whether there was such a lock. If so, other sessions that it has blocked may now be
+    /// running.
     pub(crate) async fn end_step(&mut self) -> Result<bool, HarnessError> {
         let Some((pause, request)) = self.closed.take() else {
             return Ok(false);
@@ -162,7 +180,8 @@ impl TableGate {
                 "cardinality(pg_blocking_pids({locker})) > 0 AND pg_cancel_backend({locker})"
             );
             self.is_true(&cancel).await?;
-            // It has the lock or was canceled, and is rolled back in either case.
+            // The locker's request has been granted or canceled. Its transaction is rolled back in
+            // either case.
             let _ = request.await;
         }
         let ended = self.locker.batch_execute("ROLLBACK").await;

@@ -129,7 +129,8 @@ impl MySqlTarget {
     pub(crate) async fn connect(&self) -> Result<MySqlConn, DbError> {
         let target = self.clone();
         let backend = AsyncBackend::open(move || {
-            // Both servers have MariaDB's collation, which `SET NAMES` then replaces.
+            // Log in with MariaDB's default collation, because both servers support it. `SET NAMES`
+            // then replaces it.
             let login = Login::internal(Dialect::MariaDb, target.found_rows);
             let mut backend = DbSession::open_mysql(&target, &login)?;
             backend.query(&target.settings, &[])?;
@@ -203,7 +204,8 @@ impl MySqlConn {
         Err(self.connection_lost_error())
     }
 
-    /// Fails if the session has ended, which is the only reason for a packet between commands.
+    /// Fails if the server has ended the session. The server sends a packet between commands only
+    /// to announce that, so any such packet is taken as the error that explains it.
     fn check_open(&mut self) -> Result<(), DbError> {
         if let Some(packet) = self.backend.receive_packet() {
             self.termination = Some(packet::error(&packet.body));

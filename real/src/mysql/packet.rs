@@ -24,7 +24,8 @@ pub(super) struct ColumnDefinition {
 }
 
 impl ColumnDefinition {
-    /// Parses a definition. That of `mysql_common` cannot skip MariaDB's extended metadata.
+    /// Parses a column definition packet. The parser of `mysql_common` is not used, because it
+    /// cannot skip MariaDB's extended metadata.
     fn read(body: &[u8]) -> Option<ColumnDefinition> {
         let mut buffer = ParseBuf(body);
         for _ in 0..4 {

@@ -28,7 +28,8 @@ pub(crate) enum Form {
 pub(crate) struct Reply {
     form: Form,
     pub(super) packets: Vec<Packet>,
-    /// The number of definitions, and of EOF packets after them, that come next.
+    /// The number of packets still to come that are column or parameter definitions, including the
+    /// EOF packet after each group of definitions.
     definitions: usize,
     is_in_rows: bool,
     /// The positions in `packets` of the column definitions of the last result set.

@@ -158,14 +158,16 @@ impl PostgresTarget {
         target
     }
 
-    /// Returns the statement after which a session reads every row of a table with row-level security.
-    /// If the user has no right to that, a query fails instead of returning a part of the rows.
+    /// Returns the statement that lets a session read every row of tables with row-level security.
+    /// If the session's user lacks the privilege for that, its later queries on such tables fail,
+    /// instead of silently returning only some of the rows.
     pub(crate) fn bypass_row_security(&self) -> String {
         let role = match self.sandbox {
             Sandbox::On => format!("('role', '{}'),", sandbox::postgres::UNRESTRICTED),
             Sandbox::Off => String::new(),
         };
-        // `$user` in the search path would otherwise stand for the new role.
+        // Replace `$user` in the search path with the name of the session's user. After the change
+        // of role, it would otherwise mean the schema of the new role.
         format!(
             "SELECT pg_catalog.set_config(name, value, false) FROM (VALUES
                 ('search_path', pg_catalog.replace(pg_catalog.current_setting('search_path'),
@@ -233,9 +235,9 @@ pub(crate) fn append_setting(options: &mut String, name: &str, value: &str) {
 /// The statements that stay prepared after their execution.
 #[derive(Debug)]
 enum Caching {
-    /// All that have arguments.
+    /// Every statement that has arguments stays prepared.
     WithArguments,
-    /// Those with these texts.
+    /// Only the statements with these SQL texts stay prepared.
     Listed(BTreeSet<String>),
 }
 
@@ -255,10 +257,12 @@ pub(crate) struct PostgresConn {
     target: PostgresTarget,
     /// The messages since the last `ReadyForQuery`, such as the reason for terminating the session.
     received: Vec<Message>,
-    /// Whether the client has left in the middle of a response.
+    /// Whether this client has closed the connection in the middle of a response. It does so if the
+    /// server starts a `COPY` to or from the client, which is not supported.
     is_abandoned: bool,
     caching: Caching,
-    /// The number in the name of each prepared statement, by its text and its argument types.
+    /// The number N of each statement that is prepared under the name `rowlock_N`, by its SQL text
+    /// and the OIDs of its argument types.
     prepared: BTreeMap<(String, Vec<u32>), usize>,
     /// The channel and payload of each notification that the client has not taken, oldest first.
     notifications: VecDeque<(Arc<str>, Arc<str>)>,

@@ -7,7 +7,8 @@ use super::connection::Running;
 use super::execution::Execution;
 
 impl Execution<'_> {
-    /// Records a request that has completed on a connection.
+    /// Updates the run's summary of writes and errors with a request that has completed on the
+    /// connection with index `at`.
     pub(crate) fn note_activity(&mut self, at: usize, running: &Running) {
         let dialect = self.database.dbms.dialect();
         let activity = &mut self.activity;
@@ -23,7 +24,8 @@ impl Execution<'_> {
             activity.may_have_written |= reply.affected > 0;
         }
         let error = running.result.error.as_ref();
-        // The search itself breaks connections.
+        // Ignore lost connections, because the search breaks connections on purpose to inject
+        // faults.
         let sent = error.filter(|error| error.class != ErrorClass::ConnectionLost);
         activity
             .errors
@@ -32,7 +34,7 @@ impl Execution<'_> {
         else {
             return;
         };
-        // A statement that fails has no tag.
+        // A failed statement has no command tag, so its SQL text must show whether it was a write.
         let statement = request.statement.as_ref();
         activity.has_sent_write |=
             statement.is_some_and(|statement| Verb::of(&statement.sql, dialect).is_write_or_copy());

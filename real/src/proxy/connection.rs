@@ -29,17 +29,19 @@ use crate::postgres::types::TypeNames;
 #[derive(Debug, Default)]
 pub(crate) struct Running {
     pub(crate) request: Request,
-    /// When it was sent, in microseconds since 1970-01-01 UTC.
+    /// The time at which the request was sent, in microseconds since 1970-01-01 UTC.
     pub(crate) start_micros: i64,
     pub(crate) result: BatchResult,
     rows: Vec<Row>,
     pub(crate) is_complete: bool,
-    /// Whether MySQL reported that an `UPDATE` matched a row, which it need not have changed.
+    /// Whether MySQL has reported that an `UPDATE` matched a row. This is also true if the row
+    /// already had the new values, and so was not changed.
     pub(crate) has_matched: bool,
     pub(crate) has_waited: bool,
-    /// Whether it has not been sent yet, because it waits for a server connection of the pooler.
+    /// Whether the request has not been sent yet, because it waits until the connection pooler
+    /// (PgBouncer) has a free server connection.
     is_queued: bool,
-    /// The process IDs of the backends that block it.
+    /// The process IDs of the server sessions whose locks block the request.
     pub(crate) blockers: Vec<i32>,
 }
 
@@ -59,64 +61,88 @@ impl Running {
 /// The state of a connection that goes through a [pooler](super::pooler).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pooled {
-    /// It is between two transactions.
+    /// The client connection is between two transactions, so the pooler has not assigned it a
+    /// server connection.
     Unassigned,
-    /// It has the server connection whose backend has this process ID.
+    /// The pooler has assigned the client a server connection, whose backend has this process ID.
     Assigned(i32),
-    /// A fault has ended it.
+    /// An injected fault has terminated the connection's session.
     Terminated,
 }
 
+/// The proxy's state for one database connection of a client, which is a program or a script.
+///
+/// Each request of the client is first `held` in the proxy. When it is released, it is `running` on
+/// the server, and the server's replies collect in `output` until they are passed to the client.
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) process: usize,
-    /// The process's name for the connection. For a script, it is the number of the session.
+    /// The ID of this connection among the connections of its client process. For a script, it is
+    /// the number of the script's session.
     pub(crate) peer: ConnectionId,
-    /// The name in events. It is assigned at the connection's first event.
+    /// The connection's name in the events of a schedule, such as `worker-1/2`. It is assigned when
+    /// the first event of the connection is recorded.
     pub(crate) label: Option<Arc<str>>,
     pub(crate) frontend: Frontend,
     /// The protocol version and the parameters of PostgreSQL's startup message.
     pub(crate) version: u32,
     pub(crate) parameters: Vec<(String, String)>,
-    /// All options with which the backend was opened. A spare backend is reused only if these are equal.
+    /// The protocol version, startup parameters and options with which the server session was
+    /// opened, as one string. An idle session from an earlier connection is reused only if this
+    /// string is equal.
     pub(crate) login: String,
-    /// Whether the backend has the `deadlock_timeout` of the policy.
+    /// Whether the session's `deadlock_timeout` has been overridden with the value that the run's
+    /// policy gives to its process.
     pub(crate) has_scaled_check: bool,
-    /// The database of PostgreSQL that it has connected to, if a program has created that.
+    /// The PostgreSQL database that the client has connected to, if one of the programs has created
+    /// that database. `None` means the database of the setup.
     pub(crate) database: Option<String>,
-    /// The state of a MySQL connection, which uses only the buffer and the swap of `frontend`.
+    /// The protocol state of a MySQL connection, or `None` on PostgreSQL. A MySQL connection uses
+    /// only the fields `buffer` and `swap` of `frontend`.
     pub(crate) mysql: Option<mysql::Session>,
-    /// `None` before the startup message, and after the backend has exited.
+    /// The session on the database server. It is `None` before the client's startup message, and
+    /// after the session has ended.
     pub(crate) backend: Option<DbSession>,
-    /// Present if `backend` is a session of the pooler instead of the server.
+    /// The state of the connection in the connection pooler (PgBouncer). It is present only if
+    /// `backend` is connected to the pooler instead of directly to the server.
     pub(crate) pooled: Option<Pooled>,
-    /// Whether its request stays queued until the caller chooses a server connection for it.
+    /// Whether the request must stay in the pooler's queue until the caller chooses a server
+    /// connection for it. Otherwise it gets the first free one.
     pub(crate) awaits_route: bool,
-    /// Whether its session was terminated while it was idle, and the client is not to learn of that yet.
+    /// Whether the session was terminated while it was idle, and the proxy is hiding that from the
+    /// client for now. The client finds out when it sends its next request.
     pub(crate) withholds_termination: bool,
     pub(crate) held: Option<Request>,
-    /// The requests that follow `held`, if a fix has added some.
+    /// The requests to send after `held`. This queue is used while Rowlock tries a fix for a race,
+    /// because a fix can add statements, such as `BEGIN`, around those of the client.
     pub(crate) queued: VecDeque<Request>,
-    /// Its transaction, while a fix is being tried.
+    /// The state of the connection's transaction, including whether Rowlock has added that
+    /// transaction. It is tracked only while Rowlock tries a fix for a race by rewriting
+    /// statements.
     pub(crate) transaction: TransactionState,
-    /// Whether its script has ended or its HTTP server has responded, which ends an added transaction.
+    /// Whether the client's script has ended, or its HTTP server has sent a response. If Rowlock
+    /// has added a transaction in order to try a fix, that transaction ends at this point.
     pub(crate) has_finished: bool,
-    /// Whether the client has already seen the held request fail with a connection error.
+    /// Whether the client has already got a connection error for the held request. The request
+    /// still runs on the server later, like a statement that was in flight when the connection
+    /// broke.
     pub(crate) is_late: bool,
     pub(crate) running: Option<Running>,
-    /// The outcome of the last request.
+    /// The result or error of the last request that has completed on this connection.
     pub(crate) outcome: Option<Outcome>,
     /// The results that preceded `outcome`, if the request had several statements.
     pub(crate) earlier_results: Vec<QueryResult>,
     /// The replies that the client has not received yet.
     pub(crate) output: Vec<u8>,
-    /// Whether the replies are kept until the rest of their pipeline has run.
+    /// Whether the proxy keeps the replies in `output` from the client for now. It does so when it
+    /// has split a pipeline of statements into several requests, until the last of them has run.
     pub(crate) withholds_output: bool,
     /// Whether the client has closed or lost the connection, or has crashed.
     pub(crate) is_orphan: bool,
-    /// Whether the orphan was found to hold a transaction or a lock, which closing it releases.
+    /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
+    /// session would release that, so the caller chooses when it happens.
     pub(crate) awaits_close: bool,
-    /// Whether it was still open when its program exited.
+    /// Whether the connection was still open when its program exited.
     pub(crate) is_left_open: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.
@@ -125,19 +151,27 @@ pub(crate) struct Connection {
     skips: bool,
     pub(crate) listens: bool,
     pub(crate) settings: Settings,
-    /// Whether the other sessions proceed without waiting until its request completes or blocks.
+    /// Whether the request runs concurrently with the other sessions. Normally the proxy waits
+    /// until a request has completed or is blocked, before it lets another session proceed.
     pub(crate) is_racing: bool,
-    /// Whether its request runs in a transaction block that the proxy opened and has yet to commit.
+    /// Whether the proxy has wrapped the request in a transaction block of its own, in order to
+    /// pause the statement before its implicit commit, and has yet to commit that block.
     pub(crate) defers_commit: bool,
-    /// Whether one of its requests has been scheduled in this run.
+    /// Whether the scheduler has released at least one request of this connection in the current
+    /// run.
     pub(crate) was_released: bool,
-    /// The number of its transaction among those of its process, if the policy asks for one.
+    /// The number that identifies this connection among those of its process, if the process uses a
+    /// connection pool. It is assigned for each transaction, so that it does not depend on which
+    /// connection the pool hands out. See `Execution::assign_number`.
     pub(crate) number: Option<usize>,
-    /// The state of its session, while that is out of the database.
+    /// The saved state of the session, such as its settings and prepared statements. It is present
+    /// while the session is detached from the database, so that the database can be replaced
+    /// between runs.
     pub(crate) detached: Option<SessionState>,
 }
 
-/// Returns the words of a single statement in uppercase, or `None` if there are several statements.
+/// Returns the first two words of a statement in uppercase, or `None` if `sql` has several
+/// statements.
 fn words(sql: &str) -> Option<Vec<String>> {
     let text = match &sql_text::statements(sql, Dialect::Postgres)[..] {
         [] => "",
@@ -150,13 +184,14 @@ fn words(sql: &str) -> Option<Vec<String>> {
 }
 
 impl Request {
-    /// Returns whether it is an empty query.
+    /// Returns whether the request is an empty query, which drivers send to test a connection.
     pub(crate) fn is_ping(&self) -> bool {
         let words = self.statement.as_ref().and_then(|s| words(&s.sql));
         words.is_some_and(|words| words.is_empty())
     }
 
-    /// Returns whether it executes a statement that other sessions can neither observe nor affect.
+    /// Returns whether the request executes a statement that other sessions can neither observe nor
+    /// affect, such as `BEGIN` or `SET`.
     fn has_local_statement(&self) -> bool {
         let Some(words) = self.statement.as_ref().and_then(|s| words(&s.sql)) else {
             return false;
@@ -180,12 +215,15 @@ impl Request {
     }
 }
 
-/// The kinds of request that are released without being scheduled.
+/// The kinds of request that the proxy forwards to the server at once, instead of holding them
+/// until the scheduler releases them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Unscheduled {
     /// Statements such as `BEGIN` and `SET`, which involve only their own session.
     pub(crate) local_statements: bool,
-    /// Requests that only parse a statement, where that takes no lasting snapshot.
+    /// Requests that only parse (prepare) a statement. On PostgreSQL, these are still held if the
+    /// session may use `REPEATABLE READ` or `SERIALIZABLE`, where parsing can take the
+    /// transaction's snapshot.
     pub(crate) parses: bool,
 }
 
@@ -207,12 +245,14 @@ impl Connection {
         }
     }
 
-    /// Returns whether the pooler must assign it a server connection before a request can run.
+    /// Returns whether the connection goes through a connection pooler, and must be assigned a
+    /// server connection before a request can run.
     pub(crate) fn needs_server_connection(&self) -> bool {
         self.pooled == Some(Pooled::Unassigned)
     }
 
-    /// Returns whether its request waits for a server connection of the pooler.
+    /// Returns whether the connection's request is waiting until the connection pooler has a free
+    /// server connection.
     pub(crate) fn is_queued(&self) -> bool {
         self.running
             .as_ref()
@@ -234,7 +274,8 @@ impl Connection {
         self.running.as_ref().is_some_and(|r| !r.is_complete)
     }
 
-    /// Returns whether it has no transaction, not even the implicit one of a pipeline.
+    /// Returns whether the session is outside a transaction. The implicit transaction of an
+    /// unfinished pipeline counts as a transaction too.
     pub(crate) fn is_idle(&self) -> bool {
         self.status == TransactionStatus::Idle && !self.is_in_pipeline
     }
@@ -248,7 +289,11 @@ impl Connection {
         has_session && self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
     }
 
-    /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
+    /// Runs a statement of the proxy itself in the client's PostgreSQL session, and returns the
+    /// replies instead of passing them to the client.
+    ///
+    /// It uses a named prepared statement, because a simple query would destroy the client's
+    /// unnamed prepared statement.
     pub(crate) fn run_hidden(
         &mut self,
         sql: &str,
@@ -257,13 +302,15 @@ impl Connection {
         let Some(backend) = &mut self.backend else {
             return Ok(Vec::new());
         };
-        // A statement that has failed is not closed, and its portal lasts until the rollback.
+        // If an earlier call has failed, its prepared statement was not closed, so close that
+        // first. Its portal exists until the rollback, so each SQL text gets a different name.
         let name = &format!("rowlock {sql}");
         backend.request(&[close_statement(name), encode_extended(name, sql, args)?].concat())
     }
 
-    /// Makes the server [cache](crate::harness::cached) the plans of the functions and triggers that
-    /// these statements run, if the client cannot notice.
+    /// Makes the server [cache](crate::harness::cached) the plans of the functions and triggers
+    /// that `statements` run, by executing the statements in this session and rolling them back.
+    /// Does nothing if the client could notice that, for example because it is in a transaction.
     pub(crate) fn cache(
         &mut self,
         runtime: &Runtime,
@@ -286,7 +333,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether the held request is released at once.
+    /// Returns whether the held request can be forwarded to the server at once, without waiting for
+    /// the scheduler. An empty query is an example. `unscheduled` allows further kinds of request.
     pub(crate) fn holds_unscheduled(&self, unscheduled: Unscheduled) -> bool {
         let Some(request) = &self.held else {
             return false;
@@ -372,7 +420,9 @@ impl Connection {
         was_busy && !self.is_busy()
     }
 
-    /// Returns the body of a `DataRow` with the values that the client knows.
+    /// Returns the body of a `DataRow` message as the client must see it. If the proxy substitutes
+    /// other values for those that the client sends (its `swap`), this restores the client's
+    /// values.
     fn swapped_back(&self, body: &[u8]) -> Vec<u8> {
         let mut body = body.to_vec();
         if let Some(Running { request, .. }) = &self.running {
@@ -389,7 +439,8 @@ impl Connection {
         match *kind {
             message::NOTIFICATION => self.output.extend(frame(*kind, body)),
             _ if self.running.as_ref().is_some_and(|r| r.request.is_added) => {}
-            // A driver that saw the added transaction would not begin one of its own.
+            // Report the session as idle during a transaction that Rowlock has added to try a fix.
+            // A driver that saw the open transaction would not send its own `BEGIN`.
             message::READY_FOR_QUERY if self.transaction.is_added() => {
                 self.output.extend(frame(*kind, b"I"));
             }

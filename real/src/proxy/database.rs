@@ -21,20 +21,25 @@ use crate::harness::runtime;
 use crate::sandbox::Sandbox;
 use crate::target::Target;
 
-/// A search's analysis of the catalog. The database keeps it for as long as it is valid, but
-/// does not look into it.
+/// The result of a search's analysis of the database catalog. `Database` stores it for as long as
+/// it is valid. The type is opaque, because only the search reads it.
 pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
 
+/// The database on which runs take place, with everything that is kept from one run to the next:
+/// the saved initial state, idle sessions, and application servers that keep running.
 #[derive(Debug)]
 pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
     /// A connection to another database, which exists only on a throwaway PostgreSQL server.
     pub(super) admin: RefCell<Option<DbSession>>,
-    /// The initial rows, while no run has them and restoring them is enough to reset the database.
+    /// A copy of the initial rows, from which the tables can be restored. It is `None` while a run
+    /// has taken the copy, and if restoring the rows is not enough to reset the database.
     pub(crate) saved: RefCell<Option<SavedRows>>,
-    /// The session for the queries of the next run, if the last one has left it usable.
+    /// The session in which the proxy runs its own queries. It is kept here for the next run, if
+    /// the previous run has left it usable.
     pub(crate) observer: RefCell<Option<DbSession>>,
-    /// Sessions that programs have used and that have been reset, each with how it was opened.
+    /// Idle server sessions that programs have used, and that have been reset for reuse. Each comes
+    /// with the startup options with which it was opened (see `Connection::login`).
     pub(super) spare_backends: RefCell<Vec<(String, DbSession)>>,
     pub(crate) servers: RefCell<WarmServers>,
     pub(crate) totals: Cell<Totals>,
@@ -42,21 +47,29 @@ pub(crate) struct Database {
     pub(crate) runtime: Runtime,
     /// The requests of the setup command or of a run, if they are being recorded.
     pub(crate) recording: RefCell<Option<Recording>>,
-    /// Whether the next [`forget_setup`](Self::forget_setup) keeps the template.
+    /// Whether the next call of [`forget_setup`](Self::forget_setup) keeps the template, which is
+    /// the saved copy of the database after its setup.
     pub(crate) keeps_setup: Cell<bool>,
-    /// Whether runs may be reset by restoring tables. [`Dbms::reset`] clears this if they cannot.
+    /// Whether the database may be reset between runs by restoring the rows of the written tables,
+    /// instead of recreating it. [`Dbms::reset`] clears this flag if that is not possible for the
+    /// schema.
     pub(crate) restores_tables: Cell<bool>,
-    /// The analysis of the initial state. `None` means that the tables that a statement writes cannot be known.
+    /// The search's analysis of the catalog after the setup. If this is `None`, the search cannot
+    /// determine which tables a statement writes.
     pub(crate) catalog_facts: Option<CatalogFacts>,
-    /// Whether the next reset of a search is followed by reading the catalog and saving the rows.
+    /// Whether the search must analyze the catalog and save the initial rows after it next resets
+    /// the database.
     pub(crate) needs_analysis: bool,
-    /// The script of the last setup.
+    /// The text of the setup script that was last used to reset the database.
     pub(crate) setup: Option<Arc<str>>,
-    /// A script that inserts the initial rows of a search into the empty tables of the setup.
+    /// A script that inserts the initial rows of a search. It is present if the setup only creates
+    /// empty tables.
     pub(crate) rows: Option<Arc<str>>,
-    /// The databases besides this one that programs can connect to.
+    /// The other databases on the server that programs may connect to, besides the database of the
+    /// setup.
     pub(super) others: RefCell<Others>,
-    /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
+    /// A statement to run after every [`reset`](Self::reset), such as the schema change of a fix
+    /// that is being tried. Its effect is not saved in the template of the database.
     added_setup: Option<String>,
 }
 
@@ -85,12 +98,14 @@ impl Database {
         })
     }
 
-    /// Returns whether each session has a process on this machine that may be suspended.
+    /// Returns whether Rowlock may suspend the server processes of sessions with a signal. That is
+    /// possible only on a temporary PostgreSQL server that Rowlock has started.
     pub(crate) fn can_suspend_backends(&self) -> bool {
         self.admin.borrow().is_some()
     }
 
-    /// Opens an [observer](Dbms::connect_observer) in the database of the setup.
+    /// Opens an [observer](Dbms::connect_observer), which is a session for the proxy's own queries,
+    /// in the database that the setup has created.
     pub(crate) fn connect_observer(&self) -> Result<DbSession, Halt> {
         let observer = self.dbms.connect_observer(None);
         observer.map_err(Halt::server("cannot connect to the server"))
@@ -118,7 +133,8 @@ impl Database {
         }
     }
 
-    /// Does `work` with a statement that follows every reset.
+    /// Calls `work`. During the call, every reset of the database is followed by the statement
+    /// `sql`, if there is one. This is how a fix that changes the schema is tried.
     pub(crate) fn with_added_setup<T>(
         &mut self,
         sql: Option<&str>,
@@ -141,7 +157,9 @@ impl Database {
         self.servers.get_mut().detach_sessions();
         let script = case.setup.as_ref().map(|setup| Arc::clone(&setup.text));
         let is_repeated = self.setup.take() == script;
-        // Most tables that get their rows from a script are set up once, and only restored afterward.
+        // If a separate script inserts the rows, the setup usually runs only once, and later resets
+        // just restore the rows. A template is then worth saving only if the same setup is needed
+        // again.
         let saves_template = is_repeated || self.rows.is_none();
         let setup = || self.run_setup(case, interrupt);
         self.dbms.reset(self, &setup, saves_template)?;

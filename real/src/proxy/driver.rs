@@ -1,13 +1,18 @@
-//! Runs a program, or answers for it from the recorded behavior of earlier runs.
+//! Runs a program, or replays its recorded behavior from earlier runs instead of starting it.
 //!
-//! A deterministic program reacts identically to identical bytes, so a search records its reactions
-//! in a trie and starts the program only to extend that trie. A reaction is reused only after two
-//! runs have agreed on it. A program that generates tokens or timestamps is therefore started in
-//! every run that reaches such a value. That is not so if the value is only in its standard output,
-//! or in a body beyond the excerpt: the text of the first run is reused, and the search repeats a run
-//! without reuse before it believes that an answer differs.
+//! A *reaction* is everything that a program does between an input, such as a reply of the
+//! database, and the next time that it is idle. A deterministic program reacts identically to
+//! identical bytes. A search therefore records the reactions in a trie that is indexed by the
+//! inputs, and starts the program only when it needs a reaction that is not in the trie.
 //!
-//! A scan also reuses those reactions ([`Reuse::Always`]). It reproduces its findings without them.
+//! A reaction is reused only after two runs have produced the same one. A program that generates
+//! tokens or timestamps is therefore started in every run that reaches such a value. The exception
+//! is a value that appears only in the standard output, or in a response body after the excerpt
+//! that is compared. In that case the text of the first run is reused, and the search repeats a run
+//! without reuse before it reports a difference in such a text.
+//!
+//! A scan also reuses the reactions that contain generated values ([`Reuse::Always`]). It verifies
+//! each of its findings in a run without reuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,16 +32,21 @@ use crate::halt::{Halt, Interrupt, Retry, check_interrupt};
 /// The maximum time that a program may compute without becoming idle.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The minimum time between two runs that agree, so that timestamps in whole seconds differ.
+/// The minimum time between two runs for their equal reactions to count as proof that a program is
+/// deterministic. It exceeds a second, so that even a timestamp in whole seconds would differ.
 pub(crate) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
 
-/// The maximum number of bytes that the trie records.
+/// The maximum total size, in bytes, of the program behavior that is recorded for reuse in later
+/// runs.
 const MAX_RECORDED_BYTES: usize = 256 << 20;
 
-/// The number of virtual timers without an effect after which a program is left asleep.
+/// The maximum number of virtual timers to fire in a row while a sleeping program does nothing
+/// visible. After that many, the program is left asleep.
 const SILENT_TIMERS_MAX: u32 = 20_000;
 
-/// That number for a server that has responded: a minute of the 100 ms ticks of some servers.
+/// The maximum number of virtual timers to fire in a row without a visible effect, in an HTTP
+/// server that has already responded. Some servers have a timer every 100 ms, so this covers one
+/// minute.
 const SILENT_TIMERS_AFTER_RESPONSE: u32 = 600;
 
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
@@ -48,13 +58,15 @@ pub(crate) enum Input {
     Close(ConnectionId),
     /// Resumes this thread, which has stopped at the lock of a SQLite file.
     Proceed(usize),
-    /// Sends the HTTP request with this title.
+    /// Sends an HTTP request to the program, which is an HTTP server. The value is the request's
+    /// title, such as `POST /orders`.
     Request(Arc<str>),
     /// Stops an HTTP server that has responded to its requests.
     Stop,
     /// Expires virtual timers until the program acts.
     Wake,
-    /// Only lets time pass. The first input of a program is always this one.
+    /// Sends nothing, and only waits for whatever the program does next. The first input of a
+    /// program is always `Wait`.
     Wait,
 }
 
@@ -64,22 +76,27 @@ pub(crate) struct Reaction {
     pub(crate) data: BTreeMap<ConnectionId, Vec<u8>>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     pub(crate) exit: Option<Exit>,
-    /// Everything that it has printed to standard output since its start, if it has exited.
+    /// Everything that the program has printed to standard output since its start. It is empty
+    /// unless the program has exited.
     pub(super) stdout: Arc<str>,
-    /// The lines that it reported and the calls that it made, with `None` for a `GET`.
+    /// The event lines that the program has reported to Rowlock, and its calls to HTTP services. A
+    /// `GET` call is not an event, so its entry is `None`.
     pub(crate) events: Vec<Option<Report>>,
-    /// Whether it was told that it is idle, as it had asked.
+    /// Whether Rowlock has signaled to the program that it is idle. A worker can ask for this
+    /// signal, in order to exit when it has no more work.
     is_told_idle: bool,
-    /// Whether one of its threads has stopped at the lock of a SQLite file.
+    /// Whether a thread of the program has been stopped before a lock operation on its SQLite file.
     pub(super) is_stopped: bool,
-    /// The HTTP responses that it completed, in sorted order.
+    /// The HTTP responses that the program has finished sending, in sorted order.
     pub(crate) responses: Vec<Response>,
-    /// Its state afterward, if it is an HTTP server.
+    /// The state of the program after this reaction, if the program is an HTTP server.
     pub(crate) server: Option<ServerState>,
 }
 
 impl Reaction {
-    /// Returns whether the program has sent something that it may be awaiting a reply to, or is stopped.
+    /// Returns whether the program is waiting for the proxy: either it has sent data on a
+    /// connection that is still open, or one of its threads has been stopped at the lock of a
+    /// SQLite file.
     pub(crate) fn awaits_reply(&self) -> bool {
         self.is_stopped || self.data.keys().any(|id| !self.closed.contains(id))
     }
@@ -89,7 +106,8 @@ impl Reaction {
         self.server.as_ref().is_some_and(ServerState::is_unoccupied)
     }
 
-    /// Returns whether two reactions are equal apart from their [texts](Self::texts).
+    /// Returns whether two reactions of a program are equal, ignoring the standard output and the
+    /// full bodies of HTTP responses (see [`texts`](Self::texts)).
     fn is_like(&self, other: &Reaction) -> bool {
         let Reaction {
             data,
@@ -115,13 +133,15 @@ impl Reaction {
                 .eq(other.responses.iter().map(head))
     }
 
-    /// Returns the standard output and the whole bodies, on which the rest of a run does not depend.
+    /// Returns the full bodies of the HTTP responses, and the standard output. These texts do not
+    /// influence the rest of a run, so they are ignored when reactions are compared.
     fn texts(&self) -> impl Iterator<Item = &Arc<str>> {
         let bodies = self.responses.iter().map(|response| &response.content);
         bodies.chain([&self.stdout])
     }
 
-    /// Returns whether further activity could make this reaction equal to `whole`.
+    /// Returns whether this reaction is an unfinished form of `whole`: the two differ, but they
+    /// could become equal if the program did more.
     fn is_proper_prefix_of(&self, whole: &Reaction) -> bool {
         let continues =
             |(id, data): (_, &Vec<u8>)| whole.data.get(id).is_some_and(|all| all.starts_with(data));
@@ -143,27 +163,29 @@ fn head(response: &Response) -> Response {
     }
 }
 
+/// Whether repeated runs have shown that a program always reacts to an input in the recorded way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Agreement {
-    /// The reaction was first seen at this time, and is not reused yet.
+    /// The reaction was first recorded at this time. No later run has confirmed it yet.
     Unconfirmed(Instant),
     Confirmed,
-    /// Two runs reacted differently.
+    /// Two runs have reacted differently to the same inputs.
     Varies,
 }
 
-/// The treatment of a program that becomes idle without sending a request.
+/// What the proxy does when a program becomes idle without having sent a request to the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WhenIdle {
-    /// Whether it is told so, if it has asked for that.
+    /// Whether to signal to the program that it is idle, if it has asked for that signal.
     pub(crate) is_told: bool,
-    /// Whether its virtual timers then expire, one after another, until it sends one.
+    /// Whether to fire the program's virtual timers, one after another, until it sends a request.
     pub(crate) skips_sleeps: bool,
-    /// The time to wait for a request.
+    /// How long to wait for the idle program to send a request.
     pub(crate) patience: Duration,
 }
 
-/// An input, and how the reaction to it ends.
+/// The key of an edge in the trie of recorded program behavior: an input for the program, and the
+/// rules for what to do when the program becomes idle after that input.
 type Edge = (Input, WhenIdle);
 
 #[derive(Debug)]
@@ -173,44 +195,54 @@ struct Node {
     children: BTreeMap<Edge, usize>,
 }
 
-/// The recorded reactions that take the place of a program.
+/// Selects which recorded reactions are replayed instead of running the program. A reaction is what
+/// a program has done in response to one input, such as a reply of the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Reuse {
-    /// Those on which two runs have agreed. Identical processes share them.
+    /// Replay only the reactions that have been the same in two runs. Processes that run the same
+    /// program share their recordings.
     #[default]
     Agreed,
-    /// None. Each process only records its own.
+    /// Never replay a reaction, and always run the program. Each process still records its own
+    /// reactions.
     Never,
-    /// The latest ones of the same process, with the tokens and times that it had then. If it gets a new
-    /// input after such a value, the run must start again with the program itself.
+    /// Replay the latest recorded reactions of the same process, even if they contain random tokens
+    /// or timestamps from an earlier run. A newly started program would generate other values, so
+    /// it cannot continue from such a reaction. If an unrecorded input follows one, the whole run
+    /// must be repeated with the real program.
     Always,
 }
 
-/// The recorded reactions of all programs, by the history of their inputs.
+/// The recorded behavior of all programs, as a trie. Each path is a sequence of inputs, such as
+/// replies of the database, and each node has the program's reaction to the last of these inputs.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     nodes: Vec<Node>,
-    /// The root for each group of identical processes.
+    /// The index in `nodes` of the trie's root for each group of identical processes, by the name
+    /// of the group.
     roots: BTreeMap<Arc<str>, usize>,
     bytes: usize,
     pub(crate) reuse: Reuse,
-    /// Whether a program has changed or locked a file. A recorded reaction does not do that again, so
-    /// none is reused from then on.
+    /// Whether a program has changed or locked a file. Replaying a recorded reaction would not
+    /// repeat that effect, so no reaction is reused once this is set.
     shares_files: bool,
-    /// The labels of the processes whose reactions have not sufficed for the current order.
+    /// The labels of the processes for which the current order of statements needs a reaction that
+    /// has not been recorded. When the run is repeated, these processes run their real programs.
     pub(crate) exhausted: BTreeSet<Arc<str>>,
-    /// Why a search without a violation is incomplete, if a program used an unscheduled service or took
-    /// another path than in its test.
+    /// The reason why a search that finds no violation must be reported as incomplete, if there is
+    /// one. For example, a program has used a service whose requests Rowlock does not schedule.
     doubt: Option<String>,
-    /// The database that the programs under test have used in all runs.
+    /// Which kind of database the programs under test have used, over all runs so far.
     database: DatabaseUse,
-    /// The labels of the programs that have been told that they are idle in some run.
+    /// The labels of the programs to which Rowlock has signaled, in at least one run, that they are
+    /// idle.
     pub(crate) told_idle: BTreeSet<Arc<str>>,
 }
 
 impl Histories {
-    /// Returns why a search without a violation is incomplete, if the programs have used something
-    /// that it does not schedule.
+    /// Returns the reason why a search that finds no violation must be reported as incomplete, if
+    /// there is one. For example, the programs have used a SQLite file or a service that the search
+    /// does not schedule.
     pub(crate) fn doubt(&self) -> Option<String> {
         match &self.database {
             DatabaseUse::OnlySqlite(file) => {
@@ -220,7 +252,8 @@ impl Histories {
         }
     }
 
-    /// Records a reason for [`doubt`](Self::doubt).
+    /// Records a reason why the search is incomplete even if it finds no violation. It replaces any
+    /// earlier reason, and [`doubt`](Self::doubt) returns it.
     pub(crate) fn doubt_with(&mut self, reason: String) {
         self.doubt = Some(reason);
     }
@@ -259,7 +292,12 @@ impl Histories {
         Some(child)
     }
 
-    /// Compares a run's reaction with the recorded one. Returns whether they agree.
+    /// Compares a program's reaction in this run with the one recorded in the node `at`, and
+    /// updates whether that node can be reused. Returns whether the reaction has been the same in
+    /// all runs.
+    ///
+    /// Fails with a retry if a confirmed reaction turns out to vary, since earlier runs may have
+    /// reused it.
     fn compare(&mut self, at: usize, reaction: &Reaction) -> Result<bool, Halt> {
         let node = &mut self.nodes[at];
         let before = node.agreement;
@@ -280,33 +318,42 @@ impl Histories {
     }
 }
 
-/// One process that runs a program.
+/// Controls the program of one process during a run. It passes inputs to the program and returns
+/// the program's reactions, which come from the recordings of earlier runs where possible.
 #[derive(Debug)]
 pub(crate) struct ProgramDriver {
     label: Arc<str>,
     pub(crate) program: Program,
-    /// The virtual environment to give the program, if any.
+    /// The random seed and the virtual clock to give the program. With `None`, it has real
+    /// randomness and real time.
     pub(crate) environment: Option<Environment>,
     pub(crate) allows_network: bool,
     pub(crate) files: Files,
-    /// Whether it is not under test, like the setup command.
+    /// Whether the program is not under test. The setup command is an example.
     pub(crate) is_setup: bool,
-    /// Whether its reaction is what it has done so far, without waiting until it is idle.
+    /// Whether the program runs at its own pace. The driver then returns whatever the program has
+    /// done so far, without waiting until it is idle.
     pub(crate) is_free: bool,
-    /// Whether it must not start yet.
+    /// Whether the program must not start yet, because the schedule starts it later than the
+    /// others.
     pub(crate) is_late: bool,
-    /// The time that has passed for it in a schedule, which its virtual clock follows.
+    /// The time by which the schedule has advanced the clock since the program started. The
+    /// program's virtual clock is set from this value.
     pub(crate) elapsed: Duration,
     pub(crate) instance: Option<Instance>,
-    /// The position in the trie, or `None` after the program has left it.
+    /// The index of the program's current node in the trie of recorded reactions. It is `None` if
+    /// the reactions are no longer recorded or reused in this run.
     node: Option<usize>,
-    /// The edges that were answered from the trie, each with its node.
+    /// The inputs whose reactions were replayed from the trie of recordings, each with the index of
+    /// its node. The real program has not received them, so it gets them first if it has to be
+    /// started.
     skipped: Vec<(Edge, usize)>,
-    /// Whether any edge was, even if the program has caught up since.
+    /// Whether any reaction in this run was replayed from a recording, even if the real program has
+    /// been started since.
     pub(crate) has_reused: bool,
-    /// Whether it has started the program.
+    /// Whether this driver has started the real program.
     pub(crate) has_started: bool,
-    /// Its inputs and reactions in this run.
+    /// The inputs that the program has received in this run, each with its reaction.
     pub(crate) history: Vec<Exchange>,
 }
 
@@ -325,8 +372,9 @@ fn program_error(error: ProgramError) -> Halt {
     }
 }
 
-/// Adds the reports and the calls of a program to its reaction. A call goes to its service at once,
-/// and only its event is held back. Returns whether there was one.
+/// Adds the event lines that a program has reported, and its calls to HTTP services, to `reaction`.
+/// Each call is forwarded to its service and answered at once. Only the event that records the call
+/// can be delayed by the scheduler. Returns whether the program has made any call.
 fn collect_events(
     label: &str,
     instance: &mut Instance,
@@ -354,7 +402,9 @@ impl ProgramDriver {
         self.allows_network || self.program.has_services()
     }
 
-    /// Creates a driver that records its reactions below a [root](Histories::root), if it has one.
+    /// Creates a driver for a program that has not started yet. `root` is the
+    /// [root](Histories::root) of the trie in which the program's reactions are recorded. With
+    /// `None`, nothing is recorded or reused.
     pub(crate) fn new(label: Arc<str>, program: Program, root: Option<usize>) -> ProgramDriver {
         ProgramDriver {
             label,
@@ -375,7 +425,8 @@ impl ProgramDriver {
         }
     }
 
-    /// Returns whether its timers expire only on demand.
+    /// Returns whether the program has a virtual clock, so that its timers fire only when Rowlock
+    /// fires them.
     pub(crate) fn has_virtual_time(&self) -> bool {
         self.environment.is_some_and(|e| e.has_virtual_time)
     }
@@ -404,7 +455,8 @@ impl ProgramDriver {
         Ok(reaction)
     }
 
-    /// Starts the program once more with a stack logger, if that is possible.
+    /// Starts a second instance of the program, with a logger that reports the call stack of each
+    /// statement. Returns its driver, or `None` if it cannot be started.
     pub(crate) fn with_stack_logger(&self) -> Option<ProgramDriver> {
         let program = self.program.clone().with_stack_logger();
         let files = Files::default();
@@ -416,7 +468,8 @@ impl ProgramDriver {
         })
     }
 
-    /// Passes the input of another driver's exchange to the program, and returns its reaction.
+    /// Sends this program an input that another instance of it has received, and returns the
+    /// reaction. `exchange` is that input with the other instance's reaction.
     pub(crate) fn repeat(
         &mut self,
         exchange: &Exchange,
@@ -426,7 +479,8 @@ impl ProgramDriver {
         self.react(&exchange.edge, Some(&exchange.reaction), interrupt)
     }
 
-    /// See [`Instance::stack`].
+    /// Returns the call stack from which the program has sent `sql` on a connection, or an empty
+    /// one if that is unknown. See [`Instance::stack`].
     pub(crate) fn stack(
         &mut self,
         connection: ConnectionId,
@@ -437,7 +491,9 @@ impl ProgramDriver {
         instance.map_or(CallStack::new(), |i| i.stack(connection, sql, is_last))
     }
 
-    /// Returns the reaction to an edge, from the trie if possible.
+    /// Returns the program's reaction to the input in `edge`. If a reusable reaction has been
+    /// recorded, this returns it without running the program. Otherwise it runs the program and
+    /// records the reaction.
     fn follow(
         &mut self,
         edge: Edge,
@@ -498,7 +554,9 @@ impl ProgramDriver {
         Ok(reaction)
     }
 
-    /// Fails if the program was denied something, after which its behavior proves nothing.
+    /// Fails if the confinement of the program has denied it an operation that it needs, such as a
+    /// connection to another service. Its later behavior would not be its real behavior. Less
+    /// serious denials cause only a warning.
     fn check_denials(&self) -> Result<(), Halt> {
         for denial in self.instance.iter().flat_map(Instance::denials) {
             if denial.ends_run() && !self.is_setup {
@@ -506,7 +564,8 @@ impl ProgramDriver {
                 let advice = denial.advice();
                 return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
             }
-            // The C library also tries the addresses at which a server is about to listen.
+            // A program that runs at its own pace gets fewer warnings, because the C library also
+            // tries to connect to the addresses on which a server is about to listen.
             if !self.is_free || denial.ends_run() || denial.is_foreign_lookup() {
                 denial.warn(&self.label);
             }
@@ -524,7 +583,8 @@ impl ProgramDriver {
         self.catch_up(histories, interrupt)
     }
 
-    /// Starts the program if necessary, and repeats the inputs that it has missed.
+    /// Starts the real program if it is not running. Then sends it the inputs whose reactions were
+    /// replayed from recordings, so that it reaches the current point of the run.
     fn catch_up(
         &mut self,
         histories: &mut Histories,
@@ -568,7 +628,8 @@ impl ProgramDriver {
             return Ok(reaction);
         };
         if let Some(supervisor) = instance.supervisor() {
-            // The timers that are due about now expire one by one, as they do on the simulator.
+            // When waking the program, set its clock slightly back. The timers that are due at
+            // about this time then fire one by one, as they do on the simulator.
             let margin = Duration::from_micros(TIME_GRID as u64) * u32::from(*input == Input::Wake);
             supervisor.set_elapsed(self.elapsed.saturating_sub(margin));
         }
@@ -687,7 +748,8 @@ impl ProgramDriver {
         }
     }
 
-    /// Returns what the program has printed. If its reactions came from the trie, this runs it.
+    /// Returns what the program has printed. If its reactions were replayed from recordings, this
+    /// first runs the real program with the same inputs.
     pub(crate) fn output(
         &mut self,
         histories: &mut Histories,

@@ -33,7 +33,8 @@ pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum time that the server may take to break a deadlock.
 const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
 
-/// The time between two looks at programs that may act on their own.
+/// The interval at which the proxy polls programs that may act without an input, for example on a
+/// timer.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The command tags of the statements that neither change the schema nor lock a whole table.
@@ -66,88 +67,112 @@ const PLAIN_COMMANDS: &[&str] = &[
     "UPDATE",
 ];
 
-/// Something that has happened and that a property may concern. The numbers are process indexes.
+/// Something that has happened in a run, and that the checks of the properties need to know. Each
+/// `usize` is the index of a process.
 #[derive(Debug)]
 pub(crate) enum Observation {
     Emitted(usize, PropertyEvent),
     Ended(usize),
-    /// A program exited unsuccessfully or responded with an unhandled error, for this reason.
+    /// The program of this process has exited unsuccessfully, or has sent an HTTP response that
+    /// shows an unhandled error. The string describes the failure.
     Failed(usize, String),
     /// The statement of the session with this label was aborted to break a deadlock.
     Deadlock(Arc<str>),
-    /// A finished process holds a resource. Describes both.
+    /// A process has finished, but still holds a lock or an open transaction. The string is a
+    /// message that names the process and the resource.
     Leak(String),
-    /// The server rejected the SQL of a step that does not expect it, with this error and as described.
+    /// The server has rejected a step of this process's script as invalid SQL, and the step does
+    /// not handle that error. The other fields are the error and a message for the user.
     InvalidSql(usize, DbError, String),
 }
 
 /// The purpose of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// It takes a course that the caller knows, such as that of a counterexample or a setup command.
+    /// The run follows an order that the caller already knows. Examples are the replay of a
+    /// counterexample, and the run of a setup command.
     #[default]
     Replay,
-    /// Its requests will be sent to a simulator too. It omits the sleeps of scripts, and gives up
-    /// early on a process that waits.
+    /// The run's requests are recorded, in order to send them to a simulator too and compare the
+    /// results. Such a run skips the sleeps of scripts, and does not wait long for a process that
+    /// is idle.
     Transcript {
-        /// Whether PostgreSQL prefers nested loops and sorts, whose rows come in a predictable order.
+        /// Whether to turn off PostgreSQL's hash joins, merge joins and hash aggregation. It then
+        /// uses nested loops and sorts, which return rows in a predictable order.
         avoids_hashing: bool,
     },
-    /// It is one of many that try the orders of a case. A cycle of waits counts as running until the
-    /// server has broken it.
+    /// The run is one of many in which a search tries different orders of statements. If sessions
+    /// deadlock, the run waits until the server has broken the deadlock, instead of treating them
+    /// as blocked.
     Search,
 }
 
 /// When the HTTP servers of a run start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Startup {
-    /// As a part of the run.
+    /// The servers start during the run, so the statements that they send while starting are part
+    /// of it.
     #[default]
     InRun,
-    /// One after another before it, which leaves no trace in the run.
+    /// The servers start one after another before the run, so the statements that they send while
+    /// starting are not part of it.
     Beforehand,
-    /// Like that, unless an earlier run has [left them running](super::warm).
+    /// The servers that an earlier run has [left running](super::warm) are reused. Any that is
+    /// missing starts before the run, as with `Beforehand`.
     Kept {
-        /// Whether each process gets the instance that usually serves the other.
+        /// Whether the two running instances of the server trade places, so that each gets the
+        /// request that usually goes to the other. This can reveal state that a request leaves in
+        /// an instance's memory.
         is_exchanged: bool,
     },
 }
 
-/// The behavior of a run that its caller chooses.
+/// The options of a run, which its caller chooses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policy {
     pub(crate) purpose: Purpose,
     pub(crate) startup: Startup,
-    /// Whether connections are [numbered by their transactions](Execution::assign_number), and not in
-    /// the order in which they were opened.
+    /// Whether the programs may use connection pools. A pool hands out different connections in
+    /// each run, so connections are then [numbered for each transaction](Execution::assign_number),
+    /// and not in the order in which they were opened.
     pub(crate) has_pools: bool,
     /// Whether the caller runs the processes one after another.
     pub(crate) is_serial: bool,
     pub(crate) unscheduled: Unscheduled,
     /// How long to wait for a program that is idle without having a request outstanding.
     pub(crate) patience: Duration,
-    /// How long a process may be idle in a serial run, if not for the default time.
+    /// How long to wait for an idle process in a run in which the processes run one after another.
+    /// `None` selects the default.
     pub(crate) idle_timeout: Option<Duration>,
-    /// The `deadlock_timeout` of each process. It applies only if the user may set it, and if the
-    /// `timeouts` [allow](Policy::keeps_deadlines) it.
+    /// The `deadlock_timeout` to set for each process, by its index. It is not set if the database
+    /// user lacks the privilege, or if it [could change](Policy::keeps_deadlines) whether a
+    /// deadlock check or one of the `timeouts` ends a lock wait first.
     pub(crate) deadlock_timeouts: Vec<Duration>,
-    /// The timeouts of each process, as far as they are known before the run.
+    /// The timeouts that can end the lock waits of each process, such as `lock_timeout`, as far as
+    /// they are known before the run.
     pub(crate) timeouts: Vec<Timeouts>,
-    /// Whether the timers of programs expire only on demand.
+    /// Whether the programs have virtual timers, which fire only when the caller wakes the program.
     pub(crate) controls_timers: bool,
-    /// Whether a program that asks to be told when it is idle is never told, as in the live mode.
+    /// Whether Rowlock never signals to a program that it is idle, even if the program has asked
+    /// for that signal. A worker then keeps running, as it does in the check of workers that never
+    /// exit.
     pub(crate) withholds_idle_signal: bool,
-    /// The programs that start only when they are told to.
+    /// The indexes of the processes whose programs do not start with the run, but only when the
+    /// caller calls `Execution::start_late`.
     pub(crate) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.
     pub(crate) seeds: Vec<u64>,
-    /// Whether the programs have a stack logger, which reports their call stacks.
+    /// Whether the programs run with a logger that reports the call stack of each statement.
     pub(crate) logs_stacks: bool,
-    /// The fix that is being tried.
+    /// The candidate fix for a race that this run tries, if any. It rewrites statements on their
+    /// way to the server, for example by adding `FOR UPDATE`.
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
-    /// The swap of each process, as far as they have one.
+    /// The values that the proxy substitutes in the traffic of each process, by its index. For
+    /// example, the database may see another email address than the one that the process sends. A
+    /// process without an entry has no substitutions.
     pub(crate) swaps: Vec<Swap>,
-    /// Where the programs stop, if their database is a SQLite file.
+    /// The rules for the lock operations at which programs are stopped, if their database is a
+    /// SQLite file.
     pub(crate) stop_rules: StopRules,
 }
 
@@ -157,14 +182,19 @@ impl Policy {
         self.swaps.get(process).cloned().unwrap_or_default()
     }
 
-    /// Returns whether the sessions keep their own `deadlock_timeout`, because another one would
-    /// reorder their deadlines.
+    /// Returns whether the sessions must keep their own `deadlock_timeout`, instead of getting the
+    /// values in `deadlock_timeouts`. That is so if those values could change whether a deadlock
+    /// check or a timeout, such as `lock_timeout`, ends a wait first.
     pub(crate) fn keeps_deadlines(&self) -> bool {
         !can_scale(&self.timeouts, &self.deadlock_timeouts)
     }
 
-    /// Adds the timeouts that the processes have set in a run. Returns whether the run must be
-    /// repeated, because it may have reordered their deadlines.
+    /// Adds the timeouts that the processes have set in `run`, such as `lock_timeout`, to this
+    /// policy.
+    ///
+    /// Returns whether the run must be repeated. That is so if the run has overridden
+    /// `deadlock_timeout`, and the new timeouts show that this may have changed whether a deadlock
+    /// check or a timeout ended a wait first.
     pub(crate) fn learn_timeouts(&mut self, run: &Execution<'_>) -> bool {
         let defaults = run.database.dbms.default_timeouts();
         let Some(defaults) = defaults.filter(|_| run.waits > 0) else {
@@ -184,15 +214,16 @@ impl Policy {
         self.purpose == Purpose::Search
     }
 
-    /// Returns whether the run tries one of the concurrent orders of a search. The reactions of its
-    /// programs are recorded and reused, and an HTTP server with only one request gets it as soon as
-    /// it listens.
+    /// Returns whether the run belongs to a search, and runs its processes concurrently instead of
+    /// one after another. In such a run, the behavior of programs is recorded and reused, and an
+    /// HTTP server that has only one request to handle gets that request as soon as it listens.
     pub(super) fn tries_order(&self) -> bool {
         self.is_search() && !self.is_serial
     }
 }
 
-/// The session for the queries of a run, which may pass it on when it ends. A run on SQLite has none.
+/// The database session in which the proxy runs its own queries during a run. When the run ends,
+/// the session may be taken out and kept for the next run. A run on SQLite has no such session.
 pub(crate) struct Observer(Option<DbSession>);
 
 impl Deref for Observer {
@@ -213,39 +244,48 @@ impl DerefMut for Observer {
     }
 }
 
+/// One run in progress: its processes, their connections through the proxy, and the events so far.
 pub(crate) struct Execution<'a> {
-    /// Declared first, so that the backends resume before anything waits for them.
+    /// The server processes that have been suspended with a signal. This field is declared first,
+    /// so that dropping the run resumes them before anything waits for them.
     pub(crate) suspended: SuspendedBackends,
     pub(crate) members: Vec<Member>,
     pub(crate) connections: Vec<Connection>,
     /// The [pooler](super::pooler) through which the processes connect, if the case has one.
     pub(super) pooler: Option<PoolController>,
     pub(crate) observer: Observer,
-    /// Present if the database is a SQLite file.
+    /// The state of the database file, if the database is SQLite.
     pub(crate) file: Option<FileRun<'a>>,
     pub(crate) database: &'a Database,
     pub(crate) policy: Policy,
     pub(crate) histories: Histories,
     pub(crate) interrupt: Interrupt<'a>,
     pub(crate) events: Vec<Event>,
-    /// Whether the events that programs report are held until the caller releases them.
+    /// Whether the events that programs report, such as calls to services, are held back from the
+    /// checks of the properties until the caller releases them.
     pub(crate) holds_reports: bool,
     /// Whether HTTP servers get no request unless the caller sends it.
     pub(crate) holds_requests: bool,
-    /// The origin of each event that is a statement of a program.
+    /// For each event that is a statement of a program, the information needed to find the call
+    /// stack from which the program sent it.
     pub(crate) origins: Vec<super::stacks::Origin>,
-    /// The observations that the caller has not consumed.
+    /// The things that have happened in the run, such as a deadlock or the end of a process, and
+    /// that the caller has not yet checked against the properties.
     pub(crate) observations: Vec<Observation>,
-    /// The process IDs of the sessions that hold statements at gates.
+    /// The process IDs of Rowlock's own sessions that hold locks in order to pause the statements
+    /// of the processes midway.
     pub(crate) gate_keepers: Vec<i32>,
     /// The number of times that a statement has blocked.
     pub(crate) waits: u64,
-    /// Whether a search has left a cycle of waits to whichever deadline came first.
+    /// Whether sessions have deadlocked in a run of a search while they had their own timeouts.
+    /// Real time has then decided whether a timeout or a deadlock check ended a wait first, and the
+    /// search does not try the other possibilities.
     pub(crate) has_timed_cycle: bool,
     /// Whether a statement may have changed the schema or locked a whole table.
     pub(crate) has_locked_table: bool,
-    /// The initial rows with the tables that may have been written since, as long as restoring those
-    /// tables undoes the run. Whoever sets this must keep it up to date.
+    /// A copy of the initial rows, with the list of the tables that the run may have written. It is
+    /// present only while restoring those tables is enough to undo the run. Code that sets this
+    /// field must keep the list up to date.
     pub(crate) saved: Option<SavedRows>,
     pub(crate) activity: Activity,
     pub(crate) listeners: Listeners,
@@ -345,7 +385,8 @@ impl<'a> Execution<'a> {
         self.events.len() - 1
     }
 
-    /// Returns the identifiers of a process's next request.
+    /// Allocates the IDs for the next event of a process: the ID of the process, and the next
+    /// number in its sequence of requests.
     pub(crate) fn next_request(&mut self, process: usize) -> (ProcessId, RequestId) {
         let member = &mut self.members[process];
         member.requests += 1;
@@ -410,7 +451,8 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
-    /// Kills a process. Its connections become orphans.
+    /// Kills a process, as an injected fault. Its connections lose their client, but a session that
+    /// holds a transaction or a lock stays open until the caller disconnects it.
     pub(crate) fn crash(&mut self, process: usize) -> Result<(), Halt> {
         let actor = Arc::clone(&self.members[process].label);
         self.record(Choice::Crash(ProcessId(process as u8)), actor, None);
@@ -423,8 +465,11 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
-    /// Terminates the session of a connection. As on the simulator, a client that is not waiting for a reply
-    /// learns of that only when it sends its next request, or when the schedule ends its wait for a notification.
+    /// Terminates the server session of a connection, as an injected fault.
+    ///
+    /// As on the simulator, a client that is not waiting for a reply does not find out at once. It
+    /// gets the error when it sends its next request, or when the schedule ends its wait for a
+    /// notification.
     pub(crate) fn kill_session(&mut self, at: usize) -> Result<(), Halt> {
         let connection = &mut self.connections[at];
         self.members[connection.process].allow_failure();
@@ -442,7 +487,9 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
-    /// Lets the server detect that the client of an orphan is gone.
+    /// Closes the session of a connection whose client is gone, as when the server detects the
+    /// disconnect. If the program has exited with the connection open and still holding a
+    /// session-level lock, this records a leak.
     pub(crate) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
         let actor = self.label(at);
         let choice = Choice::DetectDisconnect(SessionId(at as u8));
@@ -526,7 +573,9 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Does what a connection needs that is not a choice. Returns whether there was anything.
+    /// Does the work on a connection that needs no decision of the scheduler. It reads the client's
+    /// next request, forwards a request that need not be scheduled, and closes a session that has
+    /// lost its client and holds no lock. Returns whether it has read or forwarded anything.
     fn serve(&mut self, at: usize) -> Result<bool, Halt> {
         if self.connections[at].running.is_some() {
             return Ok(false);
@@ -566,7 +615,9 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
-    /// Like [`await_server`](Self::await_server), but leaves the queue of the pooler as it is.
+    /// Waits until every request that has been sent to the server has completed or is blocked.
+    /// Unlike [`await_server`](Self::await_server), it does not send the requests that are queued
+    /// for a server connection of the pooler.
     fn await_sent_requests(&mut self) -> Result<(), Halt> {
         let mut since = Instant::now();
         let mut timeout = Duration::from_micros(500);
@@ -590,7 +641,8 @@ impl<'a> Execution<'a> {
             let running = waits.iter().find(|(_, blockers)| blockers.is_empty());
             let is_deadlocked = self.policy.is_search() && has_cycle(&waits);
             self.has_timed_cycle |= is_deadlocked && self.policy.keeps_deadlines();
-            // One query does not read all locks at once, so the answer must be repeated.
+            // A query does not read all locks atomically, so its result is trusted only if the
+            // previous query had the same result.
             if running.is_none() && !is_deadlocked && waits == previous {
                 return Ok(());
             }
@@ -651,7 +703,8 @@ impl<'a> Execution<'a> {
                 self.events[event].outcome = Some(Outcome::Waits(self.blocker_labels(at)));
             }
         }
-        // A deadlock victim's abort is what lets the others resume.
+        // Record the victims of deadlocks first, because their abort is what has let the other
+        // statements complete.
         completed.sort_by_key(|(_, running)| !is_deadlock_victim(running));
         for (at, running) in &completed {
             self.record_completion(*at, running);
@@ -766,7 +819,8 @@ fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
     }
 }
 
-/// Ends the backends in an orderly way, because dropping a database waits 100 ms at a time for them.
+/// Closes the server sessions in an orderly way. If any were left, PostgreSQL would poll for their
+/// exit in steps of 100 ms when the database is dropped, which is slow.
 impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.suspended.resume(|_| true);

@@ -19,11 +19,13 @@ use super::process::Phase;
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) state: Option<ServerState>,
-    /// Whether it has been running since an earlier run.
+    /// Whether this instance of the server was started in an earlier run, and has been kept
+    /// running.
     pub(crate) is_warm: bool,
     has_sole_request: bool,
     pub(crate) responses: Vec<Response>,
-    /// Each response as the judge sees it, interpreted at the time of its arrival.
+    /// Each response in the form in which it is compared with those of other runs. It is converted
+    /// at the time when it arrives.
     pub(crate) answers: Vec<Answer>,
 }
 
@@ -39,7 +41,8 @@ impl Server {
         self.state.as_ref().is_some_and(|state| state.is_listening)
     }
 
-    /// Stores and judges the responses that have just arrived. Describes the first unhandled error.
+    /// Stores the responses that have just arrived, and classifies them. Returns a description of
+    /// the first of them that shows an unhandled error in the server, if there is one.
     pub(crate) fn record(&mut self, responses: &[Response]) -> Option<String> {
         let judged = self.answers.len();
         self.responses.extend_from_slice(responses);
@@ -48,7 +51,8 @@ impl Server {
         self.failure(judged)
     }
 
-    /// Describes the first response that was an unhandled error, apart from `skipped` responses.
+    /// Describes the first response that shows an unhandled error in the server, ignoring the first
+    /// `skipped` responses.
     pub(crate) fn failure(&self, skipped: usize) -> Option<String> {
         let mut judged = self.responses.iter().zip(&self.answers).skip(skipped);
         let (response, _) = judged.find(|(_, answer)| answer.is_failure())?;
@@ -61,7 +65,8 @@ impl Server {
         lines.collect()
     }
 
-    /// Returns the titles of the requests that the server has accepted.
+    /// Returns the titles, such as `POST /orders`, of the requests that the server has accepted,
+    /// which roughly means a status below 400.
     pub(crate) fn accepted(&self) -> impl Iterator<Item = Arc<str>> {
         let accepted = self.responses.iter().filter(|r| r.is_accepted());
         accepted.map(|response| Arc::clone(&response.request))
@@ -69,7 +74,8 @@ impl Server {
 }
 
 impl Execution<'_> {
-    /// Returns the titles of the requests that can arrive at a process now.
+    /// Returns the titles, such as `POST /orders`, of the HTTP requests that can be sent to a
+    /// process now. The list is empty unless the process is a running HTTP server.
     pub(crate) fn arrivals(&self, process: usize) -> &[Arc<str>] {
         let member = &self.members[process];
         let state = member.server.state.as_ref();
@@ -87,13 +93,15 @@ impl Execution<'_> {
         self.feed(process, Input::Request(title), true).map(drop)
     }
 
-    /// Returns whether a process is a server that has answered all its requests, and awaits no reply.
+    /// Returns whether a process is an HTTP server that has responded to all its requests, and is
+    /// not waiting for the database.
     pub(crate) fn has_responded(&self, process: usize) -> bool {
         let state = self.members[process].server.state.as_ref();
         state.is_some_and(|state| state.has_responded()) && !self.has_outstanding(process)
     }
 
-    /// Lets [time pass](Instance::pass_time) for the servers that have yet to listen or to respond.
+    /// [Advances the virtual clock](Instance::pass_time) of each HTTP server that is still starting
+    /// or is handling a request, since it may be waiting for a timer.
     pub(crate) fn pass_time_of_occupied_servers(&mut self, duration: Duration) {
         for member in &mut self.members {
             let state = member.server.state.as_ref();
@@ -105,7 +113,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Does [`Instance::expire_imminent_timer`], and waits until the server has reacted.
+    /// Fires the next virtual timer of an idle HTTP server, if that timer could otherwise fire
+    /// during the next request. Then waits until the server is idle again. Returns whether a timer
+    /// has fired. See [`Instance::expire_imminent_timer`].
     pub(crate) fn expire_imminent_timer(&mut self, process: usize) -> Result<bool, Halt> {
         let instance = self.members[process].instance_mut();
         let has_expired = instance.is_some_and(Instance::expire_imminent_timer);
@@ -116,13 +126,16 @@ impl Execution<'_> {
         Ok(has_expired)
     }
 
-    /// Does what an idle server needs that is not a choice. Returns whether there was anything.
+    /// Does the work for an idle HTTP server that needs no decision of the scheduler. It ends the
+    /// server's part in the run once all requests are answered, and sends the request of a server
+    /// that has only one. Returns whether it has done anything.
     pub(crate) fn drive_server(&mut self, process: usize) -> Result<bool, Halt> {
         let member = &self.members[process];
         if member.server.state.is_none() || member.phase != Phase::Asleep {
             return Ok(false);
         }
-        // Timers may start more work. A server on which they no longer do is stopped by `wake`.
+        // If the caller controls the timers, they may start more work after the response. In that
+        // case `wake` stops the server, once its timers have no more effect.
         if self.has_responded(process) && !self.policy.controls_timers {
             if self.keeps_servers() && self.dismiss_server(process)? {
                 return Ok(true);

@@ -8,10 +8,12 @@ use super::execution::Execution;
 use super::request::Request;
 use super::sqlite::FileStep;
 
-/// Follows the traffic of a run. It may query the server, but must not move a process.
+/// A set of callbacks that observe the traffic of a run. A callback may query the database server,
+/// but must not make a process advance.
 ///
-/// Listeners are called in the order in which they were attached, so each can read what the earlier
-/// ones have made of the same event. A parameter named `at` is the index of a connection.
+/// Listeners are called in the order in which they were attached, so a listener can use what
+/// earlier listeners have recorded about the same event. A parameter named `at` is the index of a
+/// connection.
 pub(crate) trait Listener: Any {
     /// A request is about to be sent to the server.
     fn on_request(&mut self, _run: &mut Execution<'_>, _at: usize, _request: &Request) {}
@@ -20,17 +22,19 @@ pub(crate) trait Listener: Any {
     /// do not have the replies yet.
     fn on_completions(&mut self, _run: &mut Execution<'_>, _completed: &[(usize, Running)]) {}
 
-    /// The programs on a SQLite file have become idle. This is called once for each process.
+    /// Called once for each process whenever all programs on a SQLite file have become idle. `step`
+    /// describes what that process has done since they were last idle.
     fn on_file_step(&mut self, _run: &mut Execution<'_>, _step: &FileStep) {}
 
     /// The session of a connection is about to end.
     fn on_close(&mut self, _run: &Execution<'_>, _at: usize) {}
 
-    /// A program has received something. `may_call` is whether it may have called a service or
-    /// reported a line in turn.
+    /// Called after the program of a process has handled an input, such as a reply of the database.
+    /// `may_call` is whether it may have called a service or reported an event while it did so.
     fn on_reaction(&mut self, _process: usize, _may_call: bool) {}
 
-    /// A line that a process has reported, or its call to a service, takes effect.
+    /// Called when a line that a process has reported, or its call to a service, is added to the
+    /// run as an event. `text` is that line, or a description of the call.
     fn on_report(&mut self, _run: &Execution<'_>, _process: usize, _text: &Arc<str>) {}
 }
 
@@ -85,7 +89,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Calls the listener of a type together with the run, if there is one.
+    /// Calls `call` with the attached listener of type `T` and with this run. Returns `None` if no
+    /// such listener is attached.
     pub(crate) fn with_listener<T: Listener, R>(
         &mut self,
         call: impl FnOnce(&mut T, &mut Self) -> R,

@@ -13,8 +13,9 @@ use super::process::Member;
 use super::{Halt, ProxyError, check_interrupt};
 use crate::client;
 
-/// A database with programs whose requests are released as they arrive, but only during
-/// [`advance`](Self::advance). Dropping it kills the programs.
+/// A database on which programs run at their own pace. The proxy forwards their requests in the
+/// order in which they arrive, but only during calls of [`advance`](Self::advance). Dropping this
+/// value kills the programs.
 pub struct Live<'a> {
     pub(crate) run: Execution<'a>,
 }
@@ -49,13 +50,14 @@ impl SessionId {
 /// A statement that a program has sent, and that the server has not received yet.
 #[derive(Clone, Debug)]
 pub struct Sent {
-    /// Its connection.
+    /// The connection on which the program has sent the statement.
     pub session: SessionId,
-    /// The port of the program's end of that connection, unless the program has closed it.
+    /// The client's TCP port of the connection, or `None` if the program has closed the connection.
     pub port: Option<u16>,
-    /// Its text.
+    /// The SQL text of the statement.
     pub sql: Arc<str>,
-    /// Whether it is only being prepared. It is sent again when it is executed.
+    /// Whether the statement is only being prepared. If so, it is reported a second time when it is
+    /// executed.
     pub is_prepared_only: bool,
 }
 
@@ -78,10 +80,11 @@ impl<'a> Live<'a> {
     }
 
     /// Forwards what the programs and the server have sent, without waiting. Calls `inspect` before
-    /// it releases a statement. Returns whether anything has happened.
+    /// it forwards a statement to the server. Returns whether anything has happened.
     ///
     /// # Errors
-    /// See [`ProxyError`]. An interrupt is reported as unsupported.
+    /// See [`ProxyError`]. If the caller interrupts the run, the error is
+    /// [`ProxyError::Unsupported`].
     pub fn advance(&mut self, inspect: Inspect<'_, 'a>) -> Result<bool, ProxyError> {
         self.forward(inspect).map_err(Halt::into_error)
     }
@@ -137,7 +140,8 @@ impl<'a> Live<'a> {
         open.map(SessionId::of).collect()
     }
 
-    /// See [`Instance::moved_ports`].
+    /// Returns the fixed TCP ports on which a program has asked to listen, each with the port that
+    /// it has got instead. See [`Instance::moved_ports`].
     pub fn moved_ports(&mut self, program: ProgramId) -> Vec<(u16, u16)> {
         self.instance(program)
             .map(|instance| instance.moved_ports())
@@ -160,7 +164,8 @@ impl<'a> Live<'a> {
         self.run.has_outstanding(program.0)
     }
 
-    /// Returns the [port](Sent::port) of each connection on which that is so.
+    /// Returns the [client's port](Sent::port) of each connection on which a program is waiting for
+    /// a reply of the database server.
     pub fn awaiting_ports(&mut self, program: ProgramId) -> Vec<Option<u16>> {
         let connections = self
             .run
@@ -179,7 +184,7 @@ impl<'a> Live<'a> {
 
     /// Returns whether a program can continue only on input or on a timer.
     pub fn is_idle(&mut self, program: ProgramId) -> bool {
-        // The next reaction reports an error.
+        // An error can be ignored here, because the next call of `advance` reports it.
         self.instance(program)
             .is_some_and(|instance| instance.is_idle().unwrap_or(false))
     }
@@ -190,14 +195,16 @@ impl<'a> Live<'a> {
             .map_or(DatabaseUse::Unknown, |instance| instance.database_use())
     }
 
-    /// See [`Instance::begin_work`].
+    /// Declares that a program has finished starting. From now on, it counts as a failure if the
+    /// program's confinement denies it a change. See [`Instance::begin_work`].
     pub fn begin_work(&mut self, program: ProgramId) {
         if let Some(instance) = self.instance(program) {
             instance.begin_work();
         }
     }
 
-    /// Returns the distinct attempts of a program that were denied, in order.
+    /// Returns the distinct operations that a program has attempted and that its confinement has
+    /// denied, such as connections to other services, in order.
     pub fn denials(&mut self, program: ProgramId) -> Vec<Denial> {
         self.instance(program)
             .map(|instance| instance.denials())

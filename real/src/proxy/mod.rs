@@ -1,9 +1,12 @@
 //! Runs unmodified programs on a real PostgreSQL, MySQL or MariaDB server, through a proxy that
 //! schedules their requests.
 //!
-//! The proxy forwards bytes, so all SQL works. It holds each request until it is released, and then
-//! asks the server whether the request is blocked. The order in which requests are released is
-//! decided by [`search`](crate::search). Programs on SQLite are held at the locks of their file instead.
+//! The proxy forwards bytes, so all SQL works. A *request* is a group of protocol messages that a
+//! client sends to the database, usually one statement. The proxy *holds* each request, which means
+//! that it does not forward it yet. When the caller *releases* the request, the proxy sends it, and
+//! then asks the server whether it is blocked by a lock. The order in which requests are released
+//! is decided by [`search`](crate::search). Programs on SQLite send no requests, so they are
+//! stopped when they lock their database file instead.
 
 mod activity;
 pub(crate) mod connection;
@@ -52,12 +55,13 @@ pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;
 pub use swap::{Phrase, Substitution, Swap};
 
-/// The work that a [`Proxy`] has done.
+/// Counts of the runs that a [`Proxy`] has performed, and of the programs that it has started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// The number of runs of any kind.
+    /// The number of runs of any kind. A run is one execution of a set of processes through the
+    /// proxy.
     pub runs: u64,
-    /// How often those have started a program, by a command or by a fork.
+    /// The number of times that these runs have started a program, by a command or by a fork.
     pub starts: u64,
 }
 
@@ -102,17 +106,21 @@ impl Proxy {
         self.database.dbms.file().is_none() && self.query("SELECT 1").is_err_and(is_lost)
     }
 
-    /// Returns the work since it was opened.
+    /// Returns the numbers of runs and of program starts since this proxy was opened.
     pub fn totals(&self) -> Totals {
         self.database.totals.get()
     }
 
-    /// Runs the setup of `case` on a temporary server, and returns a case whose setup is a dump of the
-    /// result. The server has loaded the dump, and got the same rows. The times that the setup has read
-    /// from the clock are constants in it.
+    /// Runs the setup of `case` on a temporary server, dumps the resulting database as SQL, and
+    /// returns a copy of `case` whose setup is that dump. This lets a simulator start from the
+    /// result of a setup that it cannot run itself.
+    ///
+    /// The dump is verified by loading it into the server and comparing the rows. Values that the
+    /// original setup has read from the clock, such as `now()`, are constants in the dump.
     ///
     /// # Errors
-    /// [`ProxyError::Unsupported`] means that the setup has succeeded, but that no such dump can be made.
+    /// [`ProxyError::Unsupported`] means that the setup has succeeded, but that no dump can
+    /// reproduce its result. Any other error means that the setup or the server has failed.
     pub fn import_setup(
         &mut self,
         case: &Case,
@@ -131,10 +139,12 @@ impl Proxy {
     }
 
     /// Runs the setup of `case`, and passes the database to `work`, which can run programs on it.
-    /// The server must be a temporary one, because the setup and the programs may create other databases.
+    /// The server must be a temporary one, because the setup and the programs may create other
+    /// databases.
     ///
     /// # Errors
-    /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
+    /// See [`ProxyError`]. If the setup reaches a limit or is interrupted, the error is
+    /// [`ProxyError::Unsupported`].
     pub fn host<T>(
         &mut self,
         case: &Case,
@@ -150,8 +160,12 @@ impl Proxy {
         Ok(work(&mut Live { run }))
     }
 
-    /// Runs the statements of `schema` after the setup of `case`, and then those of `rows` without foreign
-    /// keys and triggers. It goes on after an error, and returns that of each statement.
+    /// Finds out which of the given statements the server rejects.
+    ///
+    /// This runs the setup of `case`, then each statement of `schema`, and then each statement of
+    /// `rows`. For `rows`, foreign key checks and PostgreSQL's triggers are turned off. A failed
+    /// statement does not stop the remaining ones. The result has one entry for each statement, in
+    /// that order: its error, or `None` if it has succeeded.
     ///
     /// # Errors
     /// Fails if the server cannot be used.
@@ -179,8 +193,9 @@ impl Proxy {
         Ok(errors)
     }
 
-    /// Declares that the next operation is for the same case as the previous one, so that a saved
-    /// initial state need not be created again.
+    /// Declares that the next operation is for the same case as the previous one. That operation
+    /// can then reuse the saved copy of the database after the setup, instead of running the setup
+    /// again.
     pub fn keep_setup(&mut self) {
         self.database.keeps_setup.set(true);
     }

@@ -1,8 +1,8 @@
 //! Divides a MySQL client's bytes into requests, and follows the server's replies to them.
 //!
 //! The proxy performs the handshake with a program itself, and logs in to the server with the
-//! program's capabilities. Each command is then one request, which is forwarded as it is,
-//! unless a fix or a swap changes it.
+//! program's capabilities. Each command is then one request. It is forwarded unchanged, unless
+//! Rowlock rewrites it to try a fix, or [substitutes other values](super::swap) in it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,13 +25,16 @@ use crate::proxy::connection::{Connection, Unscheduled};
 use crate::proxy::request::{Frontend, Incoming, Request, RequestEnd};
 use crate::proxy::swap::Direction;
 
-/// The length of a chunk that is continued by the next one.
+/// The maximum length of one chunk of a MySQL packet. A chunk of exactly this length means that the
+/// packet continues in the next chunk.
 const MAX_CHUNK_BYTES: usize = 0xff_ffff;
 
-/// The place of the statement's ID in the packet of a command that has one.
+/// The range of bytes that contains the ID of the prepared statement, in the packet of a command
+/// such as `COM_STMT_EXECUTE`.
 const STATEMENT_ID: std::ops::Range<usize> = 5..9;
 
-/// MariaDB has had the first name only since 11.1, and MySQL 8 lacks the second.
+/// Queries the isolation level of a session. It asks for both names of the variable, because
+/// MariaDB has `transaction_isolation` only since 11.1, and MySQL 8 lacks `tx_isolation`.
 const ISOLATION_QUERY: &str =
     "SHOW VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')";
 
@@ -51,20 +54,27 @@ pub(crate) struct Session {
     pub(super) outbox: Outbox,
     /// `None` until the client has answered the greeting.
     pub(crate) login: Option<Login>,
-    /// The name of the server's database, which the one in the handshake stands for.
+    /// The name of the database that the session really uses on the server. It replaces the
+    /// database name that the client has given in its handshake.
     pub(super) database: String,
-    /// The statement that sets the process's isolation level, which a reset undoes.
+    /// The statement that sets the isolation level of the process. It must be run again after the
+    /// client resets the connection, because a reset restores the server's default.
     pub(super) isolation_sql: String,
-    /// Whether the client is known to have set a level of its own.
+    /// Whether the client is known to have set an isolation level itself.
     has_own_isolation: bool,
     statements: BTreeMap<u32, (Arc<str>, Parameters)>,
-    /// The server's ID for each statement that has been prepared again, by the ID that the client knows.
+    /// Maps the ID by which the client knows a prepared statement to the ID that the statement now
+    /// has on the server. It has an entry only if the proxy has prepared the statement again, with
+    /// another text.
     substitutes: BTreeMap<u32, u32>,
-    /// The reply to the held or running request, if it has one.
+    /// Collects the server's reply to the client's current request. It is `None` if no reply is
+    /// expected.
     reply: Option<Reply>,
-    /// The reply to a statement that a fix has added before that request.
+    /// Collects the server's reply to a statement that Rowlock has added in order to try a fix. The
+    /// client does not get this reply.
     added_reply: Option<Reply>,
-    /// Whether it may hold table locks, which `BEGIN` releases.
+    /// Whether the session may hold locks from `LOCK TABLES`. A `BEGIN` would release them, and so
+    /// could affect other sessions.
     pub(super) may_lock_tables: bool,
 }
 
@@ -160,7 +170,8 @@ impl Session {
                 request.statement = Some(Statement::batch(format!("USE `{name}`")));
                 Some(Form::Results(Format::Text))
             }
-            // The user stays the same, as it is not the client's anyway.
+            // Treat a change of user as a plain reset. The session uses Rowlock's account on the
+            // server in any case, and not the user that the client has named.
             Ok(Command::ResetConnection | Command::ChangeUser(_)) => {
                 self.statements.clear();
                 self.substitutes.clear();
@@ -212,7 +223,9 @@ impl Session {
         Some(Incoming::Request(request))
     }
 
-    /// Prepares those statements of an idle session again for which `replace` returns a text.
+    /// Prepares some of the client's statements again with a new text. `replace` gets the text of
+    /// each prepared statement, and returns the new text, or `None` to leave the statement alone.
+    /// The client keeps using its old statement IDs. The session must be idle.
     pub(crate) fn prepare_again(
         &mut self,
         backend: &mut DbSession,
@@ -229,7 +242,9 @@ impl Session {
         Ok(())
     }
 
-    /// Changes the level of an idle session's process from `last`. One that the client has set remains.
+    /// Changes the isolation level that Rowlock has given an idle session from `last` to `new`. If
+    /// the session's level is not `last`, the client has set a level itself, and that level is
+    /// kept.
     pub(crate) fn change_isolation(
         &mut self,
         backend: &mut DbSession,
@@ -247,12 +262,15 @@ impl Session {
         Ok(())
     }
 
-    /// Keeps the next reply from the client.
+    /// Declares that the server's next reply belongs to a statement that Rowlock has added, so that
+    /// it is not forwarded to the client.
     pub(crate) fn expect_added_reply(&mut self) {
         self.added_reply = Some(Reply::new(Form::Results(Format::Text)));
     }
 
-    /// Returns whether a request is released at once.
+    /// Returns whether a request can be forwarded to the server at once, without waiting for the
+    /// scheduler, because other sessions cannot observe it. `unscheduled` selects the kinds of
+    /// request for which that is allowed.
     pub(crate) fn is_unscheduled(
         &self,
         request: &Request,
@@ -272,7 +290,7 @@ impl Session {
         // `BEGIN` and `SET autocommit` commit an open transaction.
         let is_idle = status == TransactionStatus::Idle && !self.may_lock_tables;
         match words.first().map(String::as_str) {
-            // An executable comment can hide anything.
+            // MySQL executes the contents of these comments, which can be any SQL.
             _ if sql.contains("/*!") || sql.contains("/*M!") => false,
             Some("SAVEPOINT" | "RELEASE") => true,
             Some("BEGIN" | "START") => is_idle && !has("SNAPSHOT") && !has("ATOMIC"),
@@ -288,7 +306,8 @@ impl Session {
 }
 
 impl Connection {
-    /// Queues the server's packets for the client, and completes the running request with the last.
+    /// Reads the packets that a MySQL server has sent, and queues them for the client. When the
+    /// last packet of a reply arrives, marks the running request as complete.
     pub(crate) fn pump_mysql(&mut self) {
         let (Some(session), Some(backend)) = (&mut self.mysql, &mut self.backend) else {
             return;

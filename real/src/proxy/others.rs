@@ -1,7 +1,9 @@
-//! The databases that the setup and the tests of a recording create, such as one for each worker.
+//! Lets programs use the additional databases that a setup or a test suite creates while a scan
+//! records its requests. For example, a test runner may create one database for each of its
+//! workers.
 //!
-//! A client that names no such database gets the one of the setup. So does every client in a search,
-//! because nothing would reset another one.
+//! A client that asks for any other database name is connected to the database of the setup. In a
+//! search, that applies to every client, because no other database is reset between runs.
 
 use rowlock_model::DbError;
 use rowlock_scenarios::Case;
@@ -11,7 +13,8 @@ use super::live::Live;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::DbSession;
 
-/// The names that lead to the database of that name, if it exists.
+/// A set of database names. A client that asks for one of these names is connected to the database
+/// of that name, if it exists. For any other name, it is connected to the database of the setup.
 #[derive(Debug)]
 pub(super) enum Others {
     Only(Vec<String>),
@@ -55,7 +58,9 @@ impl Database {
         Ok(())
     }
 
-    /// Returns `name` if it leads to a database that a program has created.
+    /// Returns `name` if a client that asks for this database is to be connected to it, because a
+    /// program or the setup has created it. Returns `None` if the client is to get the database of
+    /// the setup.
     pub(super) fn created<'a>(
         &self,
         observer: &mut DbSession,
@@ -66,7 +71,8 @@ impl Database {
         Ok(is_created.then_some(name))
     }
 
-    /// Returns the names of the databases, without those in which PostgreSQL's superuser works.
+    /// Returns the names of the server's databases. On PostgreSQL, this omits the built-in ones,
+    /// such as `postgres`, in which Rowlock connects as the superuser.
     fn list(&self, observer: &mut DbSession) -> Result<Vec<String>, DbError> {
         let rows = observer.query(self.dbms.info().databases, &[])?.rows;
         Ok(rows.iter().map(|row| row[0].to_string()).collect())
@@ -74,9 +80,11 @@ impl Database {
 }
 
 impl Live<'_> {
-    /// Lets programs connect to the databases that are created from now on. Those that have been created
-    /// since the setup stay names for its database: an application that creates its database while it
-    /// starts, in case that is missing, still expects the tables of the setup.
+    /// Lets programs connect to the databases that are created from now on.
+    ///
+    /// A database that was created between the setup and this call is not included, so a client
+    /// that asks for it still gets the database of the setup. Some applications create their
+    /// database at startup in case it is missing, and they still expect the tables of the setup.
     ///
     /// # Errors
     /// Fails if the server cannot be queried.

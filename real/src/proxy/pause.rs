@@ -1,8 +1,9 @@
-//! Preempts a program's statement on the server.
+//! Pauses a program's statement on the server in the middle of its execution.
 //!
-//! A pause before a row lock or an insert uses the [gates](crate::harness::gate) of a replay, and
-//! one between table locks its [table gate](crate::harness::table_gate). For a pause before an
-//! implicit commit, the proxy runs the statement in a transaction block of its own.
+//! A pause before a row lock or an insert uses a [gate](crate::harness::gate), which is a trigger
+//! or a view that makes the statement wait for a lock held by Rowlock. A pause between two table
+//! locks uses the [table gate](crate::harness::table_gate). For a pause before an implicit commit,
+//! the proxy runs the statement in a transaction block of its own.
 
 use rowlock_model::TransactionStatus;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
@@ -21,7 +22,8 @@ use crate::postgres::message;
 
 const CANNOT_PAUSE: &str = "cannot pause a statement";
 
-/// Returns whether a statement can be held at this point.
+/// Returns whether the proxy can pause a statement at `point` in the middle of its execution, on
+/// this database.
 pub(crate) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
     let can_defer_commit = database.dbms.info().can_defer_commit;
     has_gate(database.dbms.dialect(), point)
@@ -29,14 +31,17 @@ pub(crate) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
         || (can_defer_commit && point.kind == PointKind::Commit && point.occurrence == 1)
 }
 
-/// The means of pausing statements in one run.
+/// The mechanisms that pause statements in the middle of their execution during one run. Each is a
+/// *gate*: a place at which a statement waits for a lock that Rowlock holds.
 pub(crate) struct Pauses {
     gates: Option<Gates>,
     table_gate: Option<TableGate>,
 }
 
 impl Pauses {
-    /// Adds the gates for `points` to the schema.
+    /// Prepares the run for pausing statements at `points`. This opens Rowlock's own sessions, and
+    /// adds the triggers and views (*gates*) at which a statement can be made to wait for a lock.
+    /// `clients_replace` is whether a process may send MySQL's `REPLACE`.
     pub(crate) fn install(
         run: &mut Execution<'_>,
         points: &[PreemptionPoint],
@@ -57,7 +62,8 @@ impl Pauses {
                 metadata = Some(MetadataGate::new(reader, next_reader));
             }
             let installed = Gates::install(keeper, metadata, points, clients_replace);
-            // Without gates, the run differs from the schedule, and the caller falls back.
+            // A failure is not an error here. Without the gates, the run deviates from the
+            // schedule, and the caller then tries another way to confirm it.
             gates = run.database.runtime.block_on(installed).ok();
         }
         let mut table_gate = None;
@@ -70,7 +76,8 @@ impl Pauses {
         Ok(Pauses { gates, table_gate })
     }
 
-    /// Selects the gate at which a connection stops next, if any.
+    /// Arranges for the statement of the connection `at` to pause when it next reaches `point`.
+    /// With `None`, it does not pause.
     pub(crate) fn select(
         &mut self,
         run: &Execution<'_>,
@@ -87,7 +94,8 @@ impl Pauses {
         let Some(gates) = &mut self.gates else {
             return Ok(());
         };
-        // This marks the gates at which sessions are waiting, so that they stay closed.
+        // This call marks the gates (pause points) at which sessions are already waiting, so that
+        // `select` does not let those sessions continue.
         runtime.block_on(gates.paused())?;
         if connection.running.is_none() || connection.is_queued() {
             gates.begin_statement(session);
@@ -97,12 +105,15 @@ impl Pauses {
         Ok(runtime.block_on(gates.select(selected.as_slice()))?)
     }
 
-    /// Completes the step of a connection, once the run has settled.
+    /// Finishes a step of the connection `at`, once all sessions are idle or blocked. If its
+    /// statement was to pause between two table locks, this releases the lock with which Rowlock
+    /// has stopped it, and keeps the statement paused by suspending its server process.
     pub(crate) fn end_step(&mut self, run: &mut Execution<'_>, at: usize) -> Result<(), Halt> {
         if let Some(gate) = &mut self.table_gate
             && run.database.runtime.block_on(gate.end_step())?
         {
-            // A statement that pauses there is not blocked, and yet must not be waited for.
+            // The server process of a paused statement is suspended. The server does not report it
+            // as blocked, so the run must be told not to wait for it.
             run.connections[at].is_racing = gate.holds(SessionId(at as u8));
             run.settle()?;
         }
@@ -135,7 +146,9 @@ impl Pauses {
 }
 
 impl Connection {
-    /// Makes the held or queued request stop before its implicit commit, if it has one.
+    /// Makes the connection's next request pause before its implicit commit, by opening a
+    /// transaction block before the request is sent. Does nothing if the session is already in a
+    /// transaction block, or if the request would not commit.
     pub(crate) fn defer_commit(&mut self) -> Result<(), Halt> {
         let queued = self.running.as_ref().map(|running| &running.request);
         let end = self.held.as_ref().or(queued).map(|request| request.end);
@@ -149,7 +162,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends the block that [`defer_commit`](Self::defer_commit) opened, once its request is complete.
+    /// Commits the transaction block that [`defer_commit`](Self::defer_commit) has opened to delay
+    /// an implicit commit. Does nothing while the request is still running. The client gets the
+    /// result of the commit as the end of its own reply.
     pub(crate) fn commit_deferred(&mut self) -> Result<(), Halt> {
         if self.is_busy() || !std::mem::take(&mut self.defers_commit) {
             return Ok(());

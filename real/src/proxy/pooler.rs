@@ -14,10 +14,12 @@ use super::{Halt, ProxyError};
 use crate::harness::pooled::PoolController;
 
 impl Execution<'_> {
-    /// Starts the pooler of a case, if it has one.
+    /// Starts a PgBouncer between the proxy and the server, if the case asks for a connection
+    /// pooler.
     ///
-    /// The pooler gets one spare server connection, for the pings with which a driver tests an idle
-    /// connection. They are no events of a schedule, so they must not wait for a transaction to end.
+    /// The pooler gets one more server connection than the case specifies. It is reserved for the
+    /// pings with which a driver tests an idle connection. A schedule has no events for pings, so a
+    /// ping must not have to wait until another transaction ends.
     pub(super) fn start_pooler(&mut self, case: &Case) -> Result<(), Halt> {
         if case.pooler == 0 {
             return Ok(());
@@ -98,7 +100,8 @@ impl Execution<'_> {
                 .running
                 .as_ref()
                 .map(|running| running.start_micros);
-            // Any other request would take a server connection that has already been freed for this one.
+            // Requests that have already been assigned a server connection go first. Otherwise
+            // PgBouncer would give that connection to whichever request is sent earlier.
             (connection.needs_server_connection(), arrival)
         });
         for at in queue {

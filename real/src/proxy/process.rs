@@ -24,7 +24,8 @@ use super::{Halt, Interrupt, ProxyError, check_interrupt};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Reader};
 
-/// How long to wait for an idle program that listens, and so may be waiting for another process.
+/// The maximum time to wait for a request from an idle program that has run `LISTEN`. It is short,
+/// because the program may be waiting for a notification from another process.
 const LISTENER_PATIENCE: Duration = Duration::from_millis(250);
 
 /// The maximum time that the setup command may be idle.
@@ -33,9 +34,10 @@ const SETUP_PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Running,
-    /// A program that has no request outstanding, and did not send one in the time that it was given.
+    /// The process is a program that is not waiting for a reply of the database, and has not sent a
+    /// new request within the time allowed. It may be sleeping, or waiting for something else.
     Asleep,
-    /// It has finished or crashed.
+    /// The process has finished or crashed.
     Ended,
 }
 
@@ -56,30 +58,38 @@ enum Client {
     Script(Scripted),
 }
 
-/// A process of a run.
+/// The state of one client process during a run. The process is either a program or a script of SQL
+/// steps.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) label: Arc<str>,
-    /// The name that it shares with the processes that are identical to it.
+    /// The name of the process's group, which it shares with all identical processes, such as
+    /// `worker` for `worker-1` and `worker-2`.
     pub(crate) group: Arc<str>,
     pub(crate) phase: Phase,
     /// The number of requests that have been recorded as events.
     pub(crate) requests: u32,
-    /// How its program has exited.
+    /// The exit status of the process's program, or `None` if it has not exited.
     pub(crate) exit: Option<Exit>,
-    /// Everything that it has printed to standard output, once it has exited.
+    /// Everything that the program has printed to standard output. It is empty until the program
+    /// has exited.
     pub(crate) stdout: Arc<str>,
-    /// The messages of the errors that the server has sent it, while commits are recorded.
+    /// The messages of the errors that the database has sent to this process. They are collected
+    /// only in runs that record their committed transactions.
     pub(crate) errors: Vec<Arc<str>>,
     /// Whether the case accepts an unsuccessful exit of this process.
     pub(crate) may_fail: bool,
-    /// Whether a fault has killed it.
+    /// Whether Rowlock has killed the process as an injected fault.
     pub(crate) has_crashed: bool,
-    /// See [`allow_failure`](Self::allow_failure).
+    /// Whether Rowlock itself has caused an error in this process, for example by breaking its
+    /// connection. An unsuccessful exit is then not a violation. See
+    /// [`allow_failure`](Self::allow_failure).
     pub(crate) is_excused: bool,
-    /// The error at which its script has stopped, because the step neither continues nor retries.
+    /// The error that has stopped the process's script, because the failed step is configured
+    /// neither to continue nor to retry after that error.
     pub(crate) unhandled_error: Option<DbError>,
-    /// The events of properties that its reports and its responses can cause.
+    /// The events that the properties define for this process. They are evaluated on each line that
+    /// the process reports, and on each of its HTTP responses.
     pub(super) events: Arc<[Event]>,
     pub(crate) server: Server,
     pub(crate) reports: Reports,
@@ -117,7 +127,9 @@ impl Member {
         Member::new(label, Client::Program(driver), isolation)
     }
 
-    /// Returns the label of the connection that has `earlier` others before it, such as `worker-1/2`.
+    /// Returns the label of one of this process's connections. `earlier` is the number of its
+    /// connections before that one. For example, the first is `worker-1`, and the second is
+    /// `worker-1/2`.
     pub(super) fn connection_label(&self, earlier: usize) -> Arc<str> {
         match earlier {
             0 => Arc::clone(&self.label),
@@ -143,7 +155,7 @@ impl Member {
         }
     }
 
-    /// Returns its program, if that has been started.
+    /// Returns the running instance of the process's program, if the program has been started.
     pub(crate) fn instance(&self) -> Option<&Instance> {
         self.driver()?.instance.as_ref()
     }
@@ -152,7 +164,8 @@ impl Member {
         self.driver_mut()?.instance.as_mut()
     }
 
-    /// Returns whether it is a live program whose timers cannot be made to expire.
+    /// Returns whether the process is a program that has not ended and that uses the real clock, so
+    /// that Rowlock cannot make its timers fire early.
     pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
             && matches!(&self.client, Client::Program(driver) if !driver.has_virtual_time())
@@ -197,14 +210,18 @@ impl Member {
         })
     }
 
-    /// Returns whether it is a script whose next step does not involve the server.
+    /// Returns whether the process is a script whose next step does not involve the server, such as
+    /// a sleep.
     pub(crate) fn has_local_step(&self) -> bool {
         let action = self.current().map(|next| &next.action);
         matches!(action, Some(Action::Sleep(_) | Action::App(_)))
     }
 
-    /// Makes an unsuccessful end count as a crash, because Rowlock has caused an error: it has broken a
-    /// connection, or the fix that it tries raises an error that the program has yet to handle.
+    /// Declares that an unsuccessful exit of this process is treated like an injected crash, and
+    /// not as a violation.
+    ///
+    /// This is called when Rowlock itself has caused an error. Either it has broken a connection,
+    /// or it is trying a fix that raises an error which the program has not been written to handle.
     pub(crate) fn allow_failure(&mut self) {
         self.is_excused = true;
     }
@@ -257,15 +274,19 @@ impl Execution<'_> {
                         program = file.attach(program, self.members.len(), &files)?;
                     }
                     let is_on_sqlite = self.file.is_some();
-                    // On SQLite, only the stack logger can show the judge which statements have matched a row.
+                    // On SQLite, no statement passes through the proxy. The check for races needs
+                    // to know which statements have matched a row, and only the logger of call
+                    // stacks reports that.
                     let is_judged = case.guarantees.contains(&Guarantee::NoRace);
                     if self.policy.logs_stacks || (is_on_sqlite && is_judged) {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
-                        // The requests of such a server depend on its earlier runs.
+                        // Record nothing for a server that keeps running, because its statements
+                        // also depend on what it has done in earlier runs.
                         _ if self.keeps_servers() => None,
-                        // A recorded reaction would not change the file.
+                        // Record nothing on SQLite, because replaying a recording would not change
+                        // the database file.
                         _ if is_on_sqlite => None,
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
@@ -403,7 +424,11 @@ impl Execution<'_> {
         })
     }
 
-    /// Passes an input to a program and distributes its reaction. Returns whether it reacted.
+    /// Passes an input to the program of a process, and waits until the program is idle. Then
+    /// applies whatever the program has done to the run: the data that it has sent, the connections
+    /// that it has closed, its responses and its exit. Returns whether it has done anything.
+    ///
+    /// `is_patient` is whether to wait a while longer for an idle program that has sent no request.
     pub(crate) fn feed(
         &mut self,
         process: usize,
@@ -438,7 +463,8 @@ impl Execution<'_> {
             patience
         };
         if !is_patient {
-            // A program's reaction to a timer does not follow from its history.
+            // Stop using recordings. The program may now act on a timer, which its earlier inputs
+            // do not determine.
             driver.leave_trie(&mut self.histories, self.interrupt)?;
         }
         let when_idle = WhenIdle {
@@ -522,7 +548,8 @@ impl Execution<'_> {
         self.settle().map(|()| has_acted)
     }
 
-    /// Starts a program that the policy starts late, unless it has started.
+    /// Starts the program of a process whose start has been postponed (see `Policy::late_starts`).
+    /// Does nothing if it has already started.
     pub(crate) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
         let member = &mut self.members[process];
         if let Client::Program(driver) = &mut member.client
@@ -553,7 +580,8 @@ impl Execution<'_> {
         let connection = &mut self.connections[at];
         let process = connection.process;
         let peer = connection.peer;
-        // A kept connection may have served another process in its last run.
+        // Set the substituted values on every read. The connection of a server that keeps running
+        // may have belonged to another process in the previous run.
         connection.frontend.swap = self.policy.swap(process);
         let incoming = match &mut connection.mysql {
             Some(session) => session.next(&mut connection.frontend),
@@ -676,7 +704,9 @@ impl Execution<'_> {
         Ok(has_output || is_closed)
     }
 
-    /// Replaces the process IDs in notifications with the keys that the program knows.
+    /// Replaces the sender's process ID in each notification in `messages`. Programs never see the
+    /// real IDs, which differ between runs. A sender that is one of the process's own connections
+    /// gets the ID that the program was given for it, and any other sender gets `i32::MAX`.
     fn translate_senders(&self, process: usize, mut messages: &mut [u8]) {
         while messages.len() >= 9 {
             let length = Reader(&messages[1..]).u32() as usize + 1;
@@ -692,7 +722,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Passes the result of a request to its script. A program gets the server's bytes instead.
+    /// Passes the result of a completed request to the script that has sent it, and advances that
+    /// script. Does nothing for a program, which gets the server's raw replies instead.
     pub(crate) fn report_result(&mut self, at: usize, running: Running) -> Result<(), Halt> {
         let connection = &mut self.connections[at];
         let process = connection.process;
@@ -737,7 +768,9 @@ impl Execution<'_> {
         self.advance_script(process)
     }
 
-    /// Performs the sleep or the application step that a script is at.
+    /// Performs the current step of a script, which must be one that does not involve the database:
+    /// a sleep, or a step that represents the application's own work. If `sleeps` is false, a sleep
+    /// takes no time.
     pub(crate) fn run_local_step(&mut self, process: usize, sleeps: bool) -> Result<(), Halt> {
         let action = self.members[process].current().map(|next| &next.action);
         if let (Some(&Action::Sleep(duration)), true) = (action, sleeps) {
@@ -857,7 +890,8 @@ impl Execution<'_> {
     }
 }
 
-/// Returns the process ID that a program is told for a connection. It is the same in every run.
+/// Returns the backend process ID that the proxy reports to a program for a connection. Unlike the
+/// real process ID, it is the same in every run.
 fn backend_key(connection: &Connection) -> i32 {
     connection.peer.0 as i32 + 1
 }

@@ -1,7 +1,8 @@
 //! Reads the database of a [`Live`] as one of its programs sees it.
 //!
-//! Tests isolate themselves with a transaction, a schema or a database of their own. Only the rows of a
-//! transaction need the program's own connection, so all others are read in a session of the proxy.
+//! Tests isolate themselves from each other with a transaction, a schema or a database of their
+//! own. Uncommitted rows are visible only on the program's own connection, so the proxy borrows
+//! that connection to read them. In the other cases, it reads the rows in a session of its own.
 
 use std::time::Duration;
 
@@ -13,27 +14,30 @@ use super::live::{Live, SessionId};
 use crate::client::DbSession;
 use crate::postgres::message;
 
-/// The maximum time that a session of the proxy may take to end. A test may drop its database next.
+/// The maximum time to wait until one of the proxy's own sessions has ended. The proxy waits
+/// because the test may drop its database next, which fails while a session is connected.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database, schemas and transaction whose rows a connection sees. The default value describes a
 /// new connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// The name of its database on the server, unless that is the one of the setup.
+    /// The name of the database on the server, or `None` for the database of the setup.
     pub database: Option<String>,
     /// The schemas in which PostgreSQL looks for a table, in order.
     pub schemas: Vec<String>,
-    /// The connection, if its uncommitted rows count.
+    /// The connection whose uncommitted rows are to be read too. With `None`, only committed rows
+    /// are read.
     pub transaction: Option<SessionId>,
 }
 
 #[derive(Debug)]
 enum Session {
     Observer,
-    /// One of the proxy in another database.
+    /// A session that the proxy has opened in a database other than that of the setup.
     Own(Box<DbSession>),
-    /// The index of a program's connection.
+    /// A program's own connection, which the proxy borrows to see its uncommitted rows. The value
+    /// is the index of the connection.
     Borrowed(usize),
 }
 
@@ -46,7 +50,8 @@ pub struct Reader<'a, 'b> {
 }
 
 impl Connection {
-    /// Runs a query of the proxy, of which the client notices nothing.
+    /// Runs a query of the proxy in the client's session, and returns its rows as text. The client
+    /// does not see the query or its replies.
     pub(super) fn query_hidden(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
         let result = match (&self.mysql, &mut self.backend) {
             (Some(_), Some(backend)) => backend.query(sql, &[]),
@@ -74,18 +79,23 @@ impl<'b> Live<'b> {
         })
     }
 
-    /// Returns the place of a connection, without its transaction. Returns `None` if it cannot be
-    /// asked, as in the middle of a pipeline or after an error in its transaction.
+    /// Returns the database and the schemas in which a connection looks for tables. The field
+    /// `transaction` of the result is always `None`.
+    ///
+    /// Returns `None` if the proxy cannot run a query on the connection now, as in the middle of a
+    /// pipeline or after an error in its transaction.
     pub fn place(&mut self, session: SessionId) -> Option<Place> {
         let at = self.usable(session)?;
         self.run.database.dbms.place(&mut self.run.connections[at])
     }
 
-    /// Returns a session for the rows of a place. If its transaction has ended, those are the committed
-    /// ones.
+    /// Returns a session that reads the rows in the database that `place` names. If `place` also
+    /// names a connection whose transaction is still open, the session sees its uncommitted rows.
+    /// Otherwise it sees the committed rows.
     ///
     /// # Errors
-    /// Fails if its database is gone, or if its transaction has failed or is running a statement.
+    /// Fails if the database no longer exists, or if the transaction has failed or is running a
+    /// statement.
     pub fn reader(&mut self, place: &Place) -> Result<Reader<'_, 'b>, String> {
         let open = self.transactions();
         let transaction = place.transaction.filter(|session| open.contains(session));
@@ -129,8 +139,10 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// Returns a table for which [`postgres_schema`](Self::postgres_schema) would wait in vain, because
-    /// the transaction that has locked it cannot continue meanwhile.
+    /// Returns a table that a program's open transaction has locked exclusively, if there is one.
+    ///
+    /// [`postgres_schema`](Self::postgres_schema) would wait for such a lock until it times out,
+    /// because the program cannot continue while the proxy is dumping the schema.
     ///
     /// # Errors
     /// Fails if the server cannot be queried.
@@ -141,7 +153,8 @@ impl Reader<'_, '_> {
         let open = self.live.run.connections.iter().filter(|c| !c.is_idle());
         let open = open.filter(|c| c.status != TransactionStatus::Idle || !c.is_busy());
         let pids = Vec::from_iter(open.map(|c| c.pid().to_string())).join(",");
-        // Only another session still sees a table that the transaction has dropped.
+        // Use another session. If the transaction has dropped a table, it still holds the lock, but
+        // it no longer sees the table in the catalog.
         let committed = Place {
             database: self.database.clone(),
             ..Place::default()

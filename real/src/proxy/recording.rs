@@ -27,17 +27,20 @@ const STATEMENT_COMMANDS: [u8; 5] = [0x17, 0x18, 0x19, 0x1a, 0x1c];
 pub struct Exchange {
     /// The number of the connection.
     pub connection: usize,
-    /// The label of its process.
+    /// The label of the process that has sent the request, such as `worker-1`.
     pub actor: Arc<str>,
-    /// The client's messages, without the identifiers that only this server knows.
+    /// The client's protocol messages. Identifiers that are valid only on this server, such as the
+    /// OIDs of user-defined types, are removed or renumbered, so that another server accepts the
+    /// messages.
     pub bytes: Vec<u8>,
-    /// The statement that it executes or prepares, if any.
+    /// The SQL text that the request executes or prepares, if any.
     pub sql: Option<Arc<str>>,
-    /// Whether it starts a statement, so that `result` holds that statement's rows.
+    /// Whether the request starts to execute a statement, instead of only preparing one, for
+    /// example. If so, `result` contains the rows of that statement.
     pub executes: bool,
     /// The reply.
     pub result: BatchResult,
-    /// Whether it waited for a lock of another session.
+    /// Whether the request has waited for a lock of another session.
     pub has_waited: bool,
 }
 
@@ -50,11 +53,11 @@ pub enum Entry {
     Request(Exchange),
     /// The connection with this number closes.
     Close(usize),
-    /// This script runs, before a program of the setup.
+    /// This SQL script runs as one of the steps of the setup, before a step that runs a program.
     SetupStep(Arc<str>),
     /// The setup script of the case runs.
     SetupScript,
-    /// The query of a property has this result.
+    /// The query of a property has run. The fields are its SQL text and its result.
     Property(Arc<str>, BatchResult),
     /// The tables have these rows.
     Tables(Vec<Table>),
@@ -77,7 +80,8 @@ pub(crate) struct Recording {
     statement_ids: BTreeMap<usize, Vec<[u8; 4]>>,
 }
 
-/// Lets the server infer the types of parameters that are declared with the OID of a user's type.
+/// Replaces the OIDs of user-defined types in PostgreSQL's `Parse` messages with 0, so that the
+/// server infers the types of those parameters. The OIDs would be wrong on another server.
 fn erase_user_types(mut messages: &mut [u8]) {
     while messages.len() >= 5 {
         let length = (Reader(&messages[1..]).u32() as usize + 1).clamp(5, messages.len());
@@ -96,7 +100,11 @@ fn erase_user_types(mut messages: &mut [u8]) {
     }
 }
 
-/// Numbers MySQL's prepared statements from 1 on each connection, which MariaDB does not.
+/// Rewrites the ID of the prepared statement in a MySQL command, so that the statements of each
+/// connection are numbered from 1. MariaDB does not number them that way.
+///
+/// `ids` lists the IDs that the server has assigned on this connection. If `packet` prepares a
+/// statement, its ID is read from `reply` and appended.
 fn renumber_statements(packet: &mut [u8], reply: &[u8], ids: &mut Vec<[u8; 4]>) {
     match packet {
         [_, _, _, _, COM_STMT_PREPARE, ..] => {

@@ -10,21 +10,27 @@ use rowlock_scenarios::script::PropertyEvent;
 use super::Halt;
 use super::execution::{Execution, Observation};
 
-/// The reports of one process.
+/// The side effects of one process outside the database: the event lines that it has reported to
+/// Rowlock, and its calls to HTTP services.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
-    /// The reports that the properties have not seen yet. A schedule can delay a process before an
-    /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
-    /// is a step without an event.
+    /// The reported lines and calls that have not been passed to the checks of the properties yet.
+    /// Holding them back lets a schedule delay or crash a process just before an event: to the
+    /// properties, it looks as if the process had not got that far. An entry is `None` for a `GET`
+    /// call, which is a step of the schedule but not an event.
     pub(crate) held: VecDeque<Option<Report>>,
-    /// The events that the process has contributed to the run's outcome.
+    /// The reported lines and calls of the process that have taken effect. They are part of the
+    /// outcome of the run, which is compared with that of other runs.
     pub(crate) effects: Vec<rowlock_oracle::Event>,
-    /// The idempotency keys that the process was the first to use, each with a property that saw it.
+    /// The idempotency keys that this process was the first to use in a call, each with the index
+    /// of a property that has counted the call. That property does not count a later call with the
+    /// same key.
     keys: BTreeSet<(usize, Arc<str>)>,
 }
 
 impl Execution<'_> {
-    /// Passes up to `count` held reports of a process to the properties.
+    /// Passes up to `count` of a process's pending reports (event lines and calls to services) to
+    /// the checks of the properties, and records them as effects of the process.
     pub(crate) fn release_reports(&mut self, process: usize, count: usize) -> Result<(), Halt> {
         let held = &mut self.members[process].reports.held;
         let released: Vec<Report> = held.drain(..count.min(held.len())).flatten().collect();

@@ -39,7 +39,8 @@ pub(crate) enum Incoming {
     Cancel(i32),
     /// A MySQL client's answer to the greeting.
     Login(Login),
-    /// A use of the protocol that the proxy cannot forward, as described.
+    /// The client uses a feature of the protocol that the proxy cannot forward. The string names
+    /// the feature.
     Unsupported(&'static str),
     Request(Request),
     /// `Terminate`, or a malformed message.
@@ -54,34 +55,42 @@ pub(crate) enum RequestEnd {
     #[default]
     Sync,
     Flush,
-    /// A `Flush` that the proxy added. The client is not waiting for the replies yet.
+    /// A `Flush` that the proxy has added in order to split a pipeline of statements into separate
+    /// requests. The client is not waiting for the replies yet.
     Pipeline,
 }
 
-/// The messages that are released together.
+/// A group of protocol messages from a client that the proxy holds, and sends to the server, as one
+/// unit. It usually executes one statement.
 #[derive(Debug, Default)]
 pub(crate) struct Request {
     pub(crate) bytes: Vec<u8>,
     pub(crate) end: RequestEnd,
-    /// The statement that it starts, if any.
+    /// The statement that the request starts to execute, if any.
     pub(crate) statement: Option<Statement>,
-    /// PostgreSQL's messages that run this statement in a session that has not prepared it.
+    /// A self-contained sequence of PostgreSQL messages that runs the same statement with the same
+    /// arguments. It also works in another session, which has not prepared the statement.
     pub(crate) standalone: Vec<u8>,
-    /// Whether it continues a statement, with `COPY` data or by fetching more rows from a portal.
+    /// Whether the request continues an earlier statement, by sending `COPY` data or by fetching
+    /// more rows from a portal.
     pub(crate) continues: bool,
-    /// The last statement that it parses or binds.
+    /// The SQL text of the last statement that the request parses or binds, if any.
     pub(crate) analyzes: Option<Arc<str>>,
-    /// One entry for each reply that ends an extended-protocol message. For a `Describe`, the entry
-    /// is the name of the prepared statement.
+    /// The replies that the server still owes for the request's extended-protocol messages, with
+    /// one entry for each message. The entry of a `Describe` message is the name of the prepared
+    /// statement, and the others are `None`.
     pub(crate) replies: VecDeque<Option<String>>,
     /// The result columns, as far as they are known.
     pub(crate) columns: Vec<FieldDescription>,
     /// The format codes of the result columns.
     pub(crate) formats: Vec<u16>,
-    /// The index of its event in the run, from its release until that event has an outcome.
+    /// The index of the request's event in the run's list of events. It is set when the request is
+    /// sent to the server, and is used to store the outcome in that event.
     pub(crate) event: Option<usize>,
-    /// Whether the fix that is being tried has been applied to it, and whether that fix has added it.
+    /// Whether the candidate fix that this run tries has already been applied to the request.
     pub(crate) is_rewritten: bool,
+    /// Whether the request comes from the candidate fix that this run tries, and not from the
+    /// client.
     pub(crate) is_added: bool,
 }
 
@@ -97,7 +106,8 @@ struct Portal {
     prepared: String,
     args: Vec<Value>,
     formats: Vec<u16>,
-    /// The body of its `Bind` message, after the names.
+    /// The body of the `Bind` message that has created the portal, without the names of the portal
+    /// and the statement at its start.
     binding: Vec<u8>,
     has_started: bool,
 }
@@ -116,7 +126,8 @@ impl Prepared {
 }
 
 impl Portal {
-    /// Returns the messages that prepare and run its statement. `limit` is the row limit of `Execute`.
+    /// Returns the messages that prepare, bind and execute this portal's statement from scratch, so
+    /// that they work in any session. `limit` is the encoded row limit of the `Execute` message.
     fn standalone(&self, prepared: &Prepared, limit: &[u8]) -> Vec<u8> {
         let messages = [
             prepared.parse_message("", &prepared.sql),
@@ -134,7 +145,8 @@ impl Portal {
 pub(crate) struct Frontend {
     pub(crate) buffer: Vec<u8>,
     pub(crate) has_started: bool,
-    /// If the server is waiting for `COPY` data, how the request with the `COPY` ended.
+    /// The message that ended the request with the `COPY` statement, while the server is waiting
+    /// for the client's `COPY` data. Otherwise it is `None`.
     pub(crate) copy: Option<RequestEnd>,
     pub(crate) statements: BTreeMap<String, Prepared>,
     portals: BTreeMap<String, Portal>,
@@ -253,8 +265,10 @@ impl Frontend {
         })
     }
 
-    /// Applies the swap to the body of a message. The text of a named statement stays as it is, because
-    /// that may outlive the run.
+    /// Substitutes values in the body of a client's message, so that the database sees other
+    /// strings than the client has sent (see [`Swap`]). The SQL text of a named prepared statement
+    /// is left unchanged, because the statement may be used again in a later run with other
+    /// substitutions.
     fn swap_values(&self, kind: u8, body: &mut [u8]) {
         let swap = &self.swap;
         let direction = Direction::ToServer;
@@ -278,7 +292,8 @@ impl Frontend {
         }
     }
 
-    /// Adds what one message does to the description of its request.
+    /// Decodes one message of the client, whose type byte is `kind`. Updates the tracked prepared
+    /// statements and portals, and notes in `request` what the message parses or executes.
     fn interpret(&mut self, kind: u8, mut body: Reader<'_>, request: &mut Request) {
         let mut described = None;
         match kind {

@@ -16,12 +16,16 @@ use crate::harness::restore::{
 /// The maximum time that a session may take to drop its temporary tables and exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many sets of rows are loaded before the space of the deleted ones is freed.
+/// The interval, in loads of a new set of initial rows, at which the tables are emptied with
+/// `TRUNCATE` instead of `DELETE`. That frees the space of the deleted rows.
 const LOADS_PER_TRUNCATION: u32 = 32;
 
-/// Returns a row if restoring would fire a trigger, undo an `ANALYZE`, or take longer than copying
-/// a template. `TRUNCATE` would also empty a foreign table that is a partition or a child, whose rows
-/// are in another database.
+/// A query that returns a row if this PostgreSQL database cannot be reset by restoring its tables.
+///
+/// That is so if restoring would fire a trigger or a rule, would undo an `ANALYZE`, is subject to
+/// row security, or would take longer than copying a template database. It is also so if a foreign
+/// table is a partition or a child of another table, since `TRUNCATE` would delete its rows in
+/// another database.
 const POSTGRES_OBSTACLES: &str = "
 SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R')
 UNION ALL SELECT FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')
@@ -60,16 +64,20 @@ SELECT format('SELECT format(''SELECT setval(%%L, %%s, %%L);'', %L, last_value, 
 #[derive(Clone, Debug)]
 struct PostgresTable {
     oid: String,
-    /// Its folded name.
+    /// The name of the table, with its case folded for comparisons.
     name: String,
     item: String,
-    /// Its writable columns, unless it is partitioned.
+    /// The comma-separated columns of the table that can be inserted into, or `None` if the table
+    /// is partitioned.
     columns: Option<String>,
     has_generated_column: bool,
     has_copy: bool,
-    /// The statements that insert its initial rows, if it has any, or else fail.
+    /// The statements that insert the table's initial rows from their saved copy. The string is
+    /// empty if the table had no rows. The statements fail if a generated column gets other values
+    /// than before.
     insert: String,
-    /// The OIDs of the tables that are truncated with it, including its own.
+    /// The OIDs of the tables that must be truncated together with this table, because of foreign
+    /// keys or inheritance. The list includes the table's own OID.
     dependents: Vec<String>,
 }
 
@@ -80,17 +88,21 @@ enum Saved {
     MySql(Vec<SavedTable>),
 }
 
-/// The initial rows, in temporary tables of a session that stays open.
+/// A copy of the initial rows of a database, from which its tables can be restored after a run. The
+/// copy is in temporary tables of a session that stays open.
 #[derive(Debug)]
 pub(crate) struct SavedRows {
     session: DbSession,
     saved: Saved,
-    /// The state before the first [`load`](Self::load).
+    /// The saved state of the empty tables, as it was before the first call of
+    /// [`load`](Self::load).
     empty: Option<Saved>,
-    /// The script that has been loaded, and the number of loads.
+    /// The script that has inserted the current initial rows, if they come from a call of `load`.
     loaded: Option<Arc<str>>,
+    /// The number of times that `load` has replaced the initial rows.
     loads: u32,
-    /// The name and the `FROM` item of each table, once they have been listed.
+    /// The name of each table, with the SQL that refers to the table in a `FROM` clause. It is
+    /// `None` until the tables have been listed.
     pub(crate) items: Option<Arc<[(String, String)]>>,
     /// The initial rows, once they have been read.
     pub(crate) tables: Option<Arc<[Table]>>,
@@ -124,7 +136,8 @@ pub(crate) fn insert_rows(
 }
 
 impl SavedRows {
-    /// Copies the current rows. Returns `None` if they could not be restored.
+    /// Copies the current rows of all tables into temporary tables of `session`. Returns `None` if
+    /// this database cannot be reset by restoring its rows.
     pub(crate) fn save(mut session: DbSession, dialect: Dialect) -> Option<SavedRows> {
         let saved = match dialect {
             Dialect::Postgres => save_postgres(&mut session),
@@ -132,7 +145,8 @@ impl SavedRows {
             Dialect::Sqlite => None,
         };
         let Some(saved) = saved else {
-            // The first run must not meet the copies that were made before the failure.
+            // Some temporary tables may already have been created. Wait until they are gone, so
+            // that the first run does not see them.
             session.close(CLOSE_TIMEOUT);
             return None;
         };
@@ -153,9 +167,12 @@ impl SavedRows {
         self.session.close(CLOSE_TIMEOUT);
     }
 
-    /// Makes the rows that a script inserts the initial ones, and restores them. The tables must have
-    /// been empty when they were saved. Returns `None` if they cannot be restored anymore, and
-    /// otherwise the result of the script.
+    /// Replaces the contents of the tables with the rows that the script `rows` inserts, and saves
+    /// those as the new initial rows. If that script is already loaded, this only restores its
+    /// rows. The tables must have been empty when this value was created.
+    ///
+    /// Returns `None` if the tables can no longer be restored, and otherwise the result of the
+    /// script.
     pub(crate) fn load(
         &mut self,
         dialect: Dialect,
@@ -191,7 +208,8 @@ impl SavedRows {
         Some(Ok(()))
     }
 
-    /// Notes that any table may have been written. On MySQL, checksums show which.
+    /// Marks every table as possibly written, so that the next restore covers all of them. This is
+    /// not needed on MySQL, where the restore finds the changed tables by their checksums.
     pub(crate) fn distrust(&mut self) {
         if let Saved::Postgres(tables, _) = &self.saved {
             self.written = tables.iter().map(|t| t.name.as_str().into()).collect();
@@ -205,7 +223,9 @@ impl SavedRows {
         let session = &mut self.session;
         match &self.saved {
             Saved::Postgres(tables, sequences) => {
-                // The searches of loaded rows are many, and claim less than that of a scenario.
+                // Use the faster `DELETE` for rows that come from `load`, although it can change
+                // the order of the rows that a run writes. Such searches are numerous, and they
+                // promise less than the search of a scenario.
                 let script = postgres_script(tables, is_written, self.loaded.is_none());
                 query(session, &(script + sequences)).map(drop)
             }
@@ -281,8 +301,11 @@ fn copy_postgres(session: &mut DbSession, tables: &mut [PostgresTable]) -> Optio
     Some(sequences)
 }
 
-/// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
-/// get the same plans, and return unsorted rows in the same order, however they were reset.
+/// Truncates all tables of a PostgreSQL database and inserts their rows again, as a restore between
+/// two runs does. The tables then have the same pages and size estimates as after a restore. So
+/// every run gets the same query plans and the same order of unsorted rows, whether the database
+/// was restored or copied from its template.
+///
 /// Returns whether the tables can be restored. If not, they are unchanged.
 pub(crate) fn rewrite_tables(mut session: DbSession) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
@@ -291,8 +314,12 @@ pub(crate) fn rewrite_tables(mut session: DbSession) -> bool {
     is_done
 }
 
-/// Returns the statements that restore some tables. Unless it `truncates` them, the rows that a run
-/// writes can get another order. But `TRUNCATE` creates new files for every table that refers to one.
+/// Returns the statements that restore the initial rows of the tables that satisfy `is_written`.
+///
+/// If `truncates` is true, they empty the tables with `TRUNCATE`, and otherwise with `DELETE`.
+/// After `DELETE`, the rows that the next run writes can be stored in another order. `TRUNCATE`
+/// avoids that, but is slower: it must also include every table with a foreign key to a written
+/// table, and creates new files for all of them.
 fn postgres_script(
     tables: &[PostgresTable],
     is_written: impl Fn(&str) -> bool,

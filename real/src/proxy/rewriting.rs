@@ -45,7 +45,8 @@ impl Connection {
         }
     }
 
-    /// Appends a statement that the client has not sent to the requests that precede its next one.
+    /// Queues a statement that the client has not sent, but that a candidate fix adds, such as
+    /// `BEGIN`. It runs before the client's next request, and the client does not get its replies.
     fn queue_added(&mut self, sql: &str) -> Result<(), Halt> {
         let (bytes, end) = match self.mysql {
             Some(_) => (command(COM_QUERY, sql), RequestEnd::Query),
@@ -66,7 +67,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Queues a request of the client with its change, after the statements that the change adds.
+    /// Applies a candidate fix (`rewriter`) to a request of the client. This queues the statements
+    /// that the fix adds before the request, and then the request itself, with its SQL changed if
+    /// the fix requires that. If the client is a script, `step` has the names of its process group
+    /// and of its step.
     fn queue_rewritten(
         &mut self,
         mut request: Request,
@@ -92,10 +96,14 @@ impl Connection {
                 self.transaction.begin_added();
             }
             self.transaction.advance(&statement.sql, dialect);
-            // A named statement would keep its new text. The commit then releases the lock.
+            // The client expects the reply of a `COMMIT`, but the fix has replaced that statement
+            // in order to keep its transaction open. Replace the text only in a simple query or an
+            // unnamed statement, because a named statement would keep the new text for later
+            // executions. In that case the `COMMIT` really runs, and releases the lock.
             is_withheld = plan.tag == Some("COMMIT")
                 && matches!(request.bytes[..], [b'Q', ..] | [b'P', _, _, _, _, 0, ..]);
-            // On PostgreSQL, a second `BEGIN` only causes a warning.
+            // On PostgreSQL, the client's `BEGIN` need not be replaced inside an added transaction,
+            // because a second `BEGIN` only causes a warning.
             new = plan
                 .sql
                 .filter(|_| plan.tag.is_none() || is_withheld || dialect != Dialect::Postgres);
@@ -119,7 +127,8 @@ impl Connection {
             _ => None,
         };
         request.bytes = replaced.unwrap_or(request.bytes);
-        // The footprint must be that of the text which the server runs.
+        // Store the rewritten text, because the search derives the tables and locks that a
+        // statement uses from it.
         if let (Some(statement), Some(sql)) = (&mut request.statement, new) {
             statement.sql = sql.into();
         }
@@ -130,7 +139,9 @@ impl Connection {
 }
 
 impl Execution<'_> {
-    /// Makes a connection that runs no request hold the one that is next with the fix, if there is one.
+    /// If the run tries a candidate fix, makes the connection `at` hold the next request to send
+    /// with that fix applied. This is either a statement that the fix adds, or the client's request
+    /// after rewriting. No request may be running on the connection.
     pub(crate) fn rewrite_held(&mut self, at: usize) -> Result<(), Halt> {
         let Some(rewriter) = &self.policy.rewriter else {
             return Ok(());
@@ -155,8 +166,12 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Notes how a request has ended. The client would not learn that an added statement has failed, so
-    /// the run cannot go on.
+    /// Updates the tracked transaction state after a request has completed, if the run tries a
+    /// candidate fix.
+    ///
+    /// Fails if the request is a statement that the fix has added, and it has failed. The client
+    /// does not see the replies of such a statement, so it could not handle the error, and the run
+    /// cannot continue.
     pub(crate) fn complete_rewritten(&mut self, at: usize, running: &Running) -> Result<(), Halt> {
         let (Some(rewriter), connection) = (&self.policy.rewriter, &mut self.connections[at])
         else {

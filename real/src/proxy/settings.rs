@@ -1,7 +1,9 @@
-//! Follows the settings of a session that change how its statements can be scheduled.
+//! Tracks the settings of a session that affect how its statements can be scheduled: its isolation
+//! levels and its timeouts.
 //!
-//! The server is asked for them at login. After that they are read from the statements, because a
-//! session that is blocked cannot be asked, and a query could take its snapshot.
+//! The proxy queries these settings once, at login. After that it derives them from the SQL that
+//! the client sends. It cannot query them again, because the session may be blocked, and because a
+//! query could take the snapshot of the client's transaction too early.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,8 +19,9 @@ const LEVELS: [&str; 3] = [
     "tx_isolation",
 ];
 
-/// The limits that end a statement or its blocker, and that zero turns off (PostgreSQL manual,
-/// "Statement Behavior"; MySQL and MariaDB manuals, "Server System Variables").
+/// The timeout settings that can end a lock wait, by canceling the waiting statement or by ending
+/// the session that blocks it. The value 0 turns each of them off (PostgreSQL manual, "Statement
+/// Behavior"; MySQL and MariaDB manuals, "Server System Variables").
 const LIMITS: [&str; 11] = [
     "lock_timeout",
     "statement_timeout",
@@ -33,30 +36,40 @@ const LIMITS: [&str; 11] = [
     "wait_timeout",
 ];
 
-/// The limits of PostgreSQL that can end a wait before its deadlock check.
+/// The timeout settings of PostgreSQL that can end a lock wait before the server checks it for a
+/// deadlock.
 const WAIT_LIMITS: [&str; 3] = ["lock_timeout", "statement_timeout", "transaction_timeout"];
 
-/// The limits of MySQL and MariaDB that no value turns off.
+/// The lock timeouts of MySQL and MariaDB. They cannot be turned off, so any assignment to one of
+/// them counts as setting a timeout.
 const LOCK_WAITS: [&str; 2] = ["innodb_lock_wait_timeout", "lock_wait_timeout"];
 
 /// The keywords that a statement can follow in a stored program.
 const BEFORE_STATEMENT: [&str; 7] = ["begin", "atomic", "then", "else", "loop", "repeat", "do"];
 
-/// The settings that a session may have had at any time so far. A computed value may be any value.
+/// A conservative summary of the isolation levels and timeouts that a session may have used at any
+/// time so far. If a setting is assigned a value that is not a constant, it is assumed to have any
+/// possible value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// Whether it may use an isolation level at which the first statement takes the only snapshot.
+    /// Whether the session may use an isolation level at which the snapshot of the first statement
+    /// lasts for the whole transaction: `REPEATABLE READ` or `SERIALIZABLE`.
     pub(crate) may_keep_snapshot: bool,
-    /// Whether it may use an isolation level at which a plain read involves more than a snapshot.
+    /// Whether the session may use an isolation level at which a plain `SELECT` does more than read
+    /// a snapshot. At `SERIALIZABLE` it takes locks, and at `READ UNCOMMITTED` it can see
+    /// uncommitted rows.
     pub(crate) may_exceed_snapshots: bool,
-    /// Whether it may have set a timeout that ends a wait.
+    /// Whether the session may have set a timeout that can end a lock wait, such as `lock_timeout`.
     pub(crate) may_time_out: bool,
-    /// The deadlines of its waits on PostgreSQL.
+    /// The timeouts that decide when a lock wait of the session ends on PostgreSQL: the shortest
+    /// one that cancels the statement, and `deadlock_timeout`.
     pub(crate) timeouts: Timeouts,
 }
 
 impl Settings {
-    /// The result of assigning to a setting whose name is computed.
+    /// The worst-case assumption, which applies when a statement changes a setting whose name is
+    /// not a constant, as in `set_config(name, ...)`. Any isolation level and any timeout may then
+    /// be set.
     const UNKNOWN: Settings = Settings {
         may_keep_snapshot: true,
         may_exceed_snapshots: true,
@@ -107,7 +120,8 @@ impl Settings {
         if name == "deadlock_timeout" {
             match duration {
                 Some(_) => self.timeouts.deadlock_timeout = duration,
-                // Any timeout may come before or after such a check.
+                // The new value is unknown, so the deadlock check may happen before or after any
+                // timeout.
                 None => self.timeouts.merge(Settings::UNKNOWN.timeouts),
             }
         } else if LEVELS.contains(&&*name) {
@@ -138,7 +152,8 @@ impl Settings {
         }
     }
 
-    /// Records an isolation level. Text that is not the name of one may stand for any.
+    /// Records that the session may use the isolation level with this name. If `level` is not a
+    /// known name, the session is assumed to use any level.
     fn use_level(&mut self, level: &str) {
         match &*level.to_ascii_lowercase().replace('-', " ") {
             "read committed" => {}
@@ -159,7 +174,9 @@ impl Settings {
         }
     }
 
-    /// Returns the strings that may be run as SQL, such as the body of a `DO` block.
+    /// Records the settings that the statements in `sql` may change. Returns the string constants
+    /// in those statements that may themselves be run as SQL, such as the body of a `DO` block, so
+    /// that the caller can examine them too.
     fn read_batch(&mut self, sql: &str, args: &[Value], dialect: Dialect) -> Vec<String> {
         let mut code = Vec::new();
         for statement in Statement::batch(sql, dialect) {
@@ -206,12 +223,14 @@ impl Settings {
         };
         let name = match &statement.tokens()[item.start..operator] {
             [Token::Symbol('@'), Token::Symbol('@'), .., name] => name,
-            // These belong to the user, to an extension or to a row.
+            // A name after `@` or `.` is not a setting of the server. It is a user variable, a
+            // setting of an extension, or a field of a row.
             [.., Token::Symbol('@' | '.'), _] | [] => return,
             [.., name] => name,
         };
         let value = operator + 1 + usize::from(statement.is_symbol(operator, ':'));
-        // PostgreSQL returns to the value at login, which is known.
+        // On PostgreSQL, `DEFAULT` restores the value that the setting had at login, which has
+        // already been recorded.
         if statement.dialect() == Dialect::Postgres && statement.is(value, &["default"]) {
             return;
         }
@@ -219,7 +238,9 @@ impl Settings {
         self.assign(name.name().unwrap_or_default(), value.as_deref());
     }
 
-    /// Reads the ways to change a setting, or to limit a wait, from inside a query.
+    /// Records the effects of a statement that changes a setting or limits a wait without using
+    /// `SET`: a call of `set_config`, an `UPDATE` of `pg_settings`, or a call of MySQL's
+    /// `GET_LOCK`.
     fn read_calls(&mut self, statement: &Statement<'_>, args: &[Value]) {
         if statement.dialect() != Dialect::Postgres {
             self.may_time_out |= statement.calls("get_lock");
@@ -306,7 +327,8 @@ fn constant(statement: &Statement<'_>, expression: Range<usize>, args: &[Value])
 mod tests {
     use super::*;
 
-    /// Checks the flags after each statement: `k`eeps a snapshot, e`x`ceeds snapshots, `t`imes out.
+    /// Checks the flags that each statement sets. In the expected string, `k` means
+    /// `may_keep_snapshot`, `x` means `may_exceed_snapshots`, and `t` means `may_time_out`.
     fn check(dialect: Dialect, cases: &[(&str, &str)]) {
         let args = ["lock_timeout", "serializable", "app.user"].map(Value::text);
         for (sql, expected) in cases {

@@ -1,8 +1,9 @@
-//! Finds the places from which programs sent the statements of a run.
+//! Finds the call stacks from which programs sent the statements of a run.
 //!
-//! A run that reproduces a violation usually has a stack logger itself, which works whatever values the
-//! programs generate. Otherwise each program is started once more with one, and is given the bytes that it
-//! got in the run. The server takes no part in that, so it cannot change a result.
+//! In a run that reproduces a violation, the programs usually run with a logger that reports their
+//! call stacks. That works even if they generate random values. If a run had no such logger, each
+//! program is started once more with it, and is given the same bytes that it received in the run.
+//! The server is not involved in this repetition, so it cannot change a result.
 
 use std::collections::BTreeMap;
 
@@ -13,33 +14,41 @@ use rowlock_program::ConnectionId;
 use super::driver::Reaction;
 use super::execution::Execution;
 
-/// The state of a program when one of its statements became an event.
+/// Identifies the point in a program's execution at which one of its statements was recorded as an
+/// event. It is used to find the call stack of that statement.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     event: usize,
     process: usize,
     peer: ConnectionId,
-    /// The number of inputs that the program had got.
+    /// The number of inputs, such as replies of the database, that the program had received by
+    /// then.
     inputs: usize,
-    /// Whether it had sent no later request on that connection.
+    /// Whether the statement was the last request that the program had sent on its connection.
     is_last: bool,
-    /// Its call stack, if it has had a stack logger in the run itself.
+    /// The call stack of the statement. It is empty unless the program logged its call stacks
+    /// during the run.
     stack: CallStack,
 }
 
-/// Returns the text without the characters of which generated values consist.
+/// Returns the text without any hexadecimal digits. Generated values such as IDs, UUIDs and
+/// timestamps consist of those, so the result can be compared between runs.
 fn without_digits(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(|c: char| c.is_ascii_hexdigit(), "")
 }
 
-/// Returns whether two reactions can differ in nothing but generated values of a fixed length.
+/// Returns whether a program has behaved alike on two occasions: it has sent the same number of
+/// bytes on each connection, has closed the same connections, and has the same exit status. The
+/// bytes are not compared, since they may contain generated values of a fixed length, such as
+/// UUIDs.
 fn have_same_shape(a: &Reaction, b: &Reaction) -> bool {
     let lengths = |r: &Reaction| Vec::from_iter(r.data.iter().map(|(id, data)| (*id, data.len())));
     lengths(a) == lengths(b) && (&a.closed, &a.exit) == (&b.closed, &b.exit)
 }
 
 impl Execution<'_> {
-    /// Notes that `event` is the statement for which the connection `at` waits.
+    /// Records how far the program had got when it sent the statement of the event with index
+    /// `event` on the connection `at`, so that the statement's call stack can be found later.
     pub(crate) fn note_origin(&mut self, event: usize, at: usize) {
         let process = self.connections[at].process;
         let peer = self.connections[at].peer;
@@ -92,7 +101,11 @@ impl Execution<'_> {
         statement.as_ref().map_or("", |statement| &statement.sql)
     }
 
-    /// Returns the stack for each of a program's `origins`, or `None` if it departs from its run.
+    /// Returns the call stack of each statement in `origins`, all of which belong to the program of
+    /// `process`.
+    ///
+    /// If the stacks were not logged during the run, this starts the program again with a logger,
+    /// and sends it the same inputs. It returns `None` if the program then behaves differently.
     fn log_stacks(&self, process: usize, origins: &[&Origin]) -> Option<Vec<CallStack>> {
         if self.policy.logs_stacks {
             return Some(origins.iter().map(|origin| origin.stack.clone()).collect());
@@ -116,7 +129,9 @@ impl Execution<'_> {
             }
             inputs = origin.inputs;
             let sql = self.sql_of(origin);
-            // The text of a prepared statement was sent earlier, and a string may be a random token.
+            // Check that the restarted program has sent this statement. Search everything that it
+            // has sent, because a prepared statement's text was sent earlier. Ignore string
+            // constants, because they may be random tokens.
             let mut parts = sql
                 .split('\'')
                 .step_by(2)

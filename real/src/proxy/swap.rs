@@ -1,11 +1,14 @@
 //! Makes the database see other values than a program does.
 //!
-//! A [`Swap`] exchanges each of its values with a substitute, in the strings that a program sends and in
-//! the rows that it gets. The program believes that it serves Ann, and the database sees someone else. The
-//! rest of the proxy has the view of the database, so a report agrees with the rows.
+//! A [`Swap`] exchanges each of its values with a substitute, in the strings that a program sends
+//! and in the rows that it gets back. For example, the program sends and receives
+//! `ann@example.com`, while the database stores `ano@example.com`. A copy of a recorded request can
+//! thus act as a second user. The rest of the proxy sees the same values as the database, so a
+//! report agrees with the stored rows.
 //!
-//! A substitute is as long as its value. No message changes its length, and no column
-//! overflows. Errors are passed on as they are, because programs recognize them by their words.
+//! A substitute has the same length as its value, so no protocol message changes its length, and no
+//! column overflows. Error messages are passed on unchanged, because programs recognize errors by
+//! their text.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,10 +21,13 @@ use crate::postgres::decode::{self, Format};
 use crate::postgres::message::Reader;
 use crate::postgres::types::TypeNames;
 
-/// The characters that can take each other's place. A hexadecimal digit remains one.
+/// The classes of characters for building a substitute of a value. A character is replaced only by
+/// another one of its class, so a digit remains a digit, and a hexadecimal digit remains
+/// hexadecimal.
 const ALPHABETS: [&[u8]; 3] = [b"0123456789", b"abcdef", b"ghijklmnopqrstuvwxyz"];
 
-/// The OID of PostgreSQL's type `uuid`, whose binary format has no characters.
+/// The OID of PostgreSQL's type `uuid`. It needs special handling, because its binary format is 16
+/// raw bytes instead of text.
 const UUID: u32 = 2950;
 
 fn is_word_byte(byte: u8) -> bool {
@@ -48,14 +54,15 @@ impl Phrase {
         Phrase(positions.map(|at| bytes[at].to_ascii_lowercase()).collect())
     }
 
-    /// Returns whether a text contains it.
+    /// Returns whether `text` contains this phrase as whole words, ignoring case and punctuation.
     pub fn is_in(&self, text: &str) -> bool {
         let bytes = text.as_bytes();
         let positions = word_positions(bytes);
         self.occurrences(bytes, &positions).next().is_some()
     }
 
-    /// Returns the positions of its characters in each occurrence, given the [`word_positions`] of `text`.
+    /// Finds the occurrences of this phrase in `text`, and returns the byte offsets of the letters
+    /// and digits of each occurrence. `positions` must be the [`word_positions`] of `text`.
     fn occurrences<'a>(
         &self,
         text: &[u8],
@@ -74,10 +81,11 @@ impl Phrase {
     }
 }
 
-/// A value and its substitute.
+/// A value that a program sends, and the substitute that the database sees in its place. The two
+/// have the same length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Substitution {
-    /// The value, then the substitute.
+    /// The letters and digits of the value, followed by those of the substitute.
     phrases: [Phrase; 2],
     matching: Matching,
 }
@@ -85,9 +93,11 @@ pub struct Substitution {
 /// How a [`Substitution`] finds and exchanges its two values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Matching {
-    /// As phrases, which differ in the character with this index.
+    /// The values are matched as whole words, ignoring case and punctuation. The value and its
+    /// substitute differ only in the letter or digit with this index.
     Phrase(usize),
-    /// As exactly these strings, also within a longer word.
+    /// The value and its substitute are matched as exactly these two strings, even inside a longer
+    /// word.
     Exact([String; 2]),
 }
 
@@ -101,8 +111,9 @@ impl Substitution {
         })
     }
 
-    /// Returns the possible substitutions of a value. They change its last letter or digit, or the last
-    /// one before an `@`, since the domain of an address may have a meaning.
+    /// Returns the possible substitutions for a value. Each replaces the last letter or digit of
+    /// the value with a different one, so `ann` may become `ano`. In an email address, it replaces
+    /// the last one before the `@`, because the application may treat some domains specially.
     pub fn candidates(value: &str) -> Vec<Substitution> {
         let phrase = Phrase::of(value);
         let local = value.split('@').find(|part| !part.is_empty());
@@ -127,13 +138,17 @@ impl Substitution {
         characters.map(substitution).collect()
     }
 
-    /// Returns the phrase of the substitute.
+    /// Returns the letters and digits of the substitute, in the form in which they can be searched
+    /// for in a text.
     pub fn substitute(&self) -> &Phrase {
         &self.phrases[1]
     }
 
-    /// Exchanges the two in a text. A program that reads its own value in another's row must see a different
-    /// one, or it would take that row for its own.
+    /// Replaces the value with its substitute in `text`, and also the substitute with the value.
+    ///
+    /// Both directions are needed. A row that another process has written may contain the original
+    /// value. This program must see a different value there, or it would mistake that row for its
+    /// own.
     fn exchange(&self, text: &mut [u8]) {
         match &self.matching {
             Matching::Phrase(index) => self.exchange_phrases(text, *index),
@@ -174,14 +189,17 @@ fn exchange_bytes(text: &mut [u8], first: &[u8], second: &[u8]) {
     }
 }
 
-/// The way in which a string travels.
+/// The direction in which a string passes through the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     ToServer,
     ToClient,
 }
 
-/// The substitutions for the connections of one process. The default changes nothing.
+/// The substitutions that the proxy applies to the traffic of one process, so that the database
+/// sees other strings than the program does. For example, the program sends and receives
+/// `ann@example.com`, while the database stores `ano@example.com`. The default value changes
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Swap(Arc<[Substitution]>);
 
@@ -192,24 +210,26 @@ impl FromIterator<Substitution> for Swap {
 }
 
 impl Swap {
-    /// Returns whether it changes nothing.
+    /// Returns whether there are no substitutions, so that all traffic passes unchanged.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns whether a text contains one of its substitutes.
+    /// Returns whether `text` contains the substitute of any of these substitutions.
     pub fn has_substitute_in(&self, text: &str) -> bool {
         self.0.iter().any(|pair| pair.substitute().is_in(text))
     }
 
-    /// Returns a string of the program as the database sees it.
+    /// Applies the substitutions to a string that the program sends, and returns the string that
+    /// the database sees.
     pub fn apply(&self, text: &str) -> String {
         let mut bytes = text.as_bytes().to_vec();
         self.in_string(&mut bytes, Direction::ToServer);
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Returns an argument of MySQL as the database sees it.
+    /// Applies the substitutions to an argument of a MySQL prepared statement, and returns the
+    /// value that the database sees.
     pub(crate) fn apply_to_value(&self, value: &Value) -> Value {
         match value {
             _ if self.is_empty() => value.clone(),
@@ -223,7 +243,8 @@ impl Swap {
         }
     }
 
-    /// Returns the text that the program has sent for a statement that the server has got.
+    /// Undoes the substitutions in the SQL that the server has received, and so returns the SQL
+    /// that the program has sent.
     pub(crate) fn original_sql(&self, sql: &str, dialect: Dialect) -> String {
         let mut bytes = sql.as_bytes().to_vec();
         self.in_sql(&mut bytes, dialect, Direction::ToClient);
@@ -231,14 +252,16 @@ impl Swap {
     }
 
     fn in_string(&self, text: &mut [u8], direction: Direction) {
-        // One value can be a part of another, so the way back has the opposite order.
+        // One value can be a part of another, so the substitutions must be undone in the reverse
+        // order.
         match direction {
             Direction::ToServer => self.0.iter().for_each(|pair| pair.exchange(text)),
             Direction::ToClient => self.0.iter().rev().for_each(|pair| pair.exchange(text)),
         }
     }
 
-    /// Applies it to the string constants of some SQL.
+    /// Applies the substitutions, in place, to the string constants in `sql`. Names and comments
+    /// are not changed.
     pub(crate) fn in_sql(&self, sql: &mut [u8], dialect: Dialect, direction: Direction) {
         if self.is_empty() {
             return;
@@ -248,7 +271,10 @@ impl Swap {
         }
     }
 
-    /// Applies it to a count and that many values, as in PostgreSQL's `Bind` and `DataRow`.
+    /// Applies the substitutions, in place, to a list of values in PostgreSQL's wire format, as in
+    /// a `Bind` or `DataRow` message. The list is a count followed by that many values, each with
+    /// its length. `formats` has the format codes, and `oid` returns the type of the value with an
+    /// index.
     pub(crate) fn in_postgres_values(
         &self,
         values: &mut [u8],
@@ -272,7 +298,8 @@ impl Swap {
             if (oid, format) == (UUID, Format::Binary) {
                 let mut digits = hex::encode(&*value).into_bytes();
                 self.in_string(&mut digits, direction);
-                // A substitute with other characters cannot stand for a part of a UUID.
+                // If a substitute is not hexadecimal, the result is not a UUID, so the value stays
+                // unchanged.
                 if let Ok(swapped) = hex::decode(digits) {
                     value.copy_from_slice(&swapped);
                 }
@@ -289,7 +316,8 @@ impl Swap {
         }
     }
 
-    /// Applies it to a packet of MySQL that holds these values: a row, or the arguments of a statement.
+    /// Applies the substitutions, in place, to the strings in a MySQL packet that contains a row or
+    /// the arguments of a statement. `values` are the decoded values of that packet.
     pub(crate) fn in_mysql_values(
         &self,
         packet: &mut [u8],
@@ -307,7 +335,9 @@ impl Swap {
         self.in_encoded(packet, values, length, direction);
     }
 
-    /// Applies it to the strings among `values`, which `bytes` holds in this order, each after its `length`.
+    /// Applies the substitutions, in place, to the strings in `bytes`, which is the encoded form of
+    /// `values`. Each string is located by searching for its contents preceded by its length.
+    /// `length` returns the encoding of such a length.
     fn in_encoded(
         &self,
         mut bytes: &mut [u8],

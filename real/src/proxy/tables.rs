@@ -23,14 +23,15 @@ fn unreadable(error: DbError) -> Halt {
 }
 
 impl Execution<'_> {
-    /// Returns whether the run may have written a table, whose name may have a schema.
+    /// Returns whether the run may have written to the table `name`, which may be qualified with a
+    /// schema.
     fn may_have_written_to(&self, name: &str) -> bool {
         let is_written =
             |saved: &SavedRows| saved.written.iter().any(|table| is_named(name, table));
         self.saved.as_ref().is_none_or(is_written)
     }
 
-    /// Returns the name and the `FROM` item of each table.
+    /// Returns the name of each table, with the SQL that refers to the table in a `FROM` clause.
     pub(crate) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
         if let Some(items) = self.saved.as_ref().and_then(|saved| saved.items.as_ref()) {
             return Ok(items.to_vec());
@@ -45,7 +46,8 @@ impl Execution<'_> {
         Ok(items)
     }
 
-    /// Returns all tables of a run that has written nothing yet.
+    /// Returns the initial contents of all tables, and caches them for later runs. The run must not
+    /// have written anything yet.
     pub(crate) fn initial_tables(&mut self) -> Result<Arc<[Table]>, Halt> {
         if let Some(tables) = self.saved.as_ref().and_then(|saved| saved.tables.clone()) {
             return Ok(tables);
@@ -89,8 +91,9 @@ impl Execution<'_> {
         Ok(tables)
     }
 
-    /// Returns a value that changes when a write is committed, or `None` if a table is locked. On
-    /// MySQL, it does not change for a write of equal values.
+    /// Returns a fingerprint of all tables that changes when a write is committed, or `None` if a
+    /// table is locked. On MySQL, it does not change if a write stores the values that a row
+    /// already had.
     pub(crate) fn data_version(&mut self) -> Option<Vec<Row>> {
         let tables = self.list_tables().ok()?;
         self.version_of(tables)

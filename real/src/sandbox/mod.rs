@@ -52,9 +52,11 @@ impl std::fmt::Debug for Secret {
 
 static HAS_DENIED: AtomicBool = AtomicBool::new(false);
 
-/// Returns whether any statement of this process has failed in a sandbox for lack of a privilege.
+/// Returns whether any statement that this process has sent to a sandboxed server has failed for
+/// lack of a privilege.
 ///
-/// The error itself cannot mention the sandbox, because it is compared with expected results.
+/// This lets the caller tell the user about the sandbox. The statement's own error cannot mention
+/// the sandbox, because it is compared with expected results.
 pub fn sandbox_has_denied() -> bool {
     HAS_DENIED.load(Ordering::Relaxed)
 }

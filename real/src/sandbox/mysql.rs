@@ -58,10 +58,11 @@ const DENIALS: &[&str] = &[
 
 /// Returns the statements that create the sandbox, to be run by `root`.
 pub(crate) fn statements(flavor: Flavor, secret: &Secret) -> Vec<String> {
-    // The administrator is only a definer, so nobody needs to know its password.
+    // Nobody logs in as the administrator. The account exists only as the `DEFINER` of a procedure,
+    // so its password can be random.
     let password = match flavor {
         Flavor::MySql => "RANDOM PASSWORD".to_owned(),
-        // This is the hash of a password.
+        // The random secret is used as the password's hash, so the password itself is unknown.
         Flavor::MariaDb => format!("PASSWORD '*{}'", secret.expose()),
     };
     let admin =

@@ -13,16 +13,19 @@ use crate::postgres::message::{self, Message};
 /// The name of the superuser of a sandboxed server.
 pub(crate) const ADMIN: &str = "rowlock_admin";
 
-/// A role that has the privileges of `postgres`, and also bypasses row-level security. Rowlock's own
-/// sessions assume it, and the sessions of the processes do not. It is named in `DROP_ROLES` and in the
-/// dump's `OMISSIONS` too.
+/// The name of a role that has the privileges of `postgres`, and also bypasses row-level security.
+/// Rowlock's own sessions switch to this role, and the sessions of the processes under test do not.
+/// The name is also hard-coded in the queries `DROP_ROLES` and `OMISSIONS`.
 pub(crate) const UNRESTRICTED: &str = "rowlock_bypassrls";
 
-/// The contents of `pg_hba.conf`. Only the role of the sessions needs no password.
+/// The contents of `pg_hba.conf`. The role `postgres`, which the sessions under test use, needs no
+/// password. Every other role, including the superuser, needs one.
 pub(crate) const AUTHENTICATION: &str = "local all postgres trust\nlocal all all scram-sha-256\n";
 
-/// The extensions that require a superuser although they give no access to files or programs. Their
-/// scripts call no function, so objects in the target schema cannot take control of them.
+/// The extensions that the sandbox creates with superuser rights on a session's behalf. They
+/// require a superuser, although they give no access to files or programs. Their installation
+/// scripts call no function, so untrusted SQL cannot gain those rights by planting a function in
+/// the target schema.
 const EXTENSIONS: &[&str] = &[
     "bloom",
     "insert_username",
@@ -36,7 +39,8 @@ const EXTENSIONS: &[&str] = &[
 /// Returns the script that creates the sandbox, to be run by [`ADMIN`] in `template1`.
 pub(crate) fn script(password: &Secret) -> String {
     let extensions = sql_list(EXTENSIONS);
-    // Sessions can read `pg_authid`. Unlike an MD5 hash, a SCRAM verifier is of no use to them.
+    // Sessions can read `pg_authid`, so store a SCRAM verifier. An MD5 hash would be enough to log
+    // in with, but a verifier is not.
     let verifier = postgres_protocol::password::scram_sha_256(password.expose().as_bytes());
     format!(
         r"
@@ -91,7 +95,8 @@ END $$;
 
 /// Records a message of the server if it is an error that the sandbox may have caused.
 pub(crate) fn observe(received: &Message) {
-    // A row that violates a policy gets the same code, but also does so in production.
+    // A row that violates a row security policy gets the same SQLSTATE. That error would also occur
+    // in production, so the sandbox is not its cause.
     if received.is_error()
         && &*message::error(&received.body, "").code == "42501"
         && message::routine(&received.body) != "ExecWithCheckOptions"

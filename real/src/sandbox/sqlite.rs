@@ -34,9 +34,12 @@ pub(crate) fn confine(connection: &Connection) -> rusqlite::Result<()> {
 fn is_allowed(action: &AuthAction<'_>) -> bool {
     let is_in = |name: &str, names: &[&str]| names.iter().any(|n| name.eq_ignore_ascii_case(n));
     match action {
-        // `VACUUM` attaches a temporary database without a name, and `VACUUM INTO` its target.
+        // Allow only databases without a file. A plain `VACUUM` needs this, because it attaches a
+        // temporary database with an empty name. `VACUUM INTO` attaches its target file, and so is
+        // denied.
         AuthAction::Attach { filename } => matches!(*filename, "" | ":memory:"),
-        // The name of the file is not a literal.
+        // An `ATTACH` arrives as `Unknown` if its file name is not a literal. The name cannot be
+        // checked then, so deny it.
         AuthAction::Unknown { code, .. } => *code != ffi::SQLITE_ATTACH,
         AuthAction::Pragma { pragma_name, .. } => !is_in(pragma_name, DENIED_PRAGMAS),
         AuthAction::Function { function_name } => !is_in(function_name, DENIED_FUNCTIONS),

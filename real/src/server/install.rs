@@ -35,7 +35,8 @@ impl System {
         } else if is_like("debian") {
             System::Debian
         } else if has("ID=", "fedora") {
-            // Its derivatives have other packages.
+            // Match only Fedora itself, because the distributions that derive from it have other
+            // packages.
             System::Fedora
         } else {
             System::Other
@@ -61,8 +62,9 @@ impl System {
     }
 }
 
-/// Returns the command that installs a server from conda-forge into a directory under `root`. This
-/// serves where the system has no package, and for the versions of PostgreSQL and MySQL.
+/// Returns the command that installs a server from conda-forge into a directory under `root`. It is
+/// suggested if the operating system has no package, or if a specific version is needed. Returns
+/// `None` except for PostgreSQL and MySQL.
 fn conda_command(dialect: Dialect, version: Option<&str>, root: &Path) -> Option<String> {
     let (name, package) = match (dialect, version) {
         (Dialect::Postgres, None) => ("postgres".to_owned(), "postgresql".to_owned()),
@@ -85,7 +87,8 @@ pub fn installation_advice(dialect: Dialect, version: Option<&str>) -> String {
         None => System::current().command(dialect, is_root),
         Some(_) => None,
     };
-    // A server does not run as root, and could not read root's own cache.
+    // For root, suggest the system-wide directory. The server runs as an unprivileged user, who
+    // could not read root's own cache.
     let roots = super::download_directories();
     let root = if is_root { roots.last() } else { roots.first() };
     match packaged.or_else(|| conda_command(dialect, version, root?)) {

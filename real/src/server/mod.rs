@@ -115,8 +115,9 @@ fn selected_path(variable: &str) -> Option<PathBuf> {
     value.map(PathBuf::from)
 }
 
-/// Fails if `variable` is set, but not to a path that `is_found`. Using another installation instead
-/// would hide the mistake.
+/// Fails if the environment variable `variable` is set to a path for which `is_found` returns
+/// false. Silently using another installation would hide the mistake. `wanted` describes the
+/// expected path, for the error message.
 fn check_selection(
     variable: &str,
     wanted: &str,

@@ -277,7 +277,8 @@ fn initialize(
     let data = format!("--datadir={}", data.display());
     run_tool(command.arg(&data), user, directory.path())?;
     if flavor == Flavor::MariaDb {
-        // Its initialization has no `--init-file`, and reads statements only from standard input.
+        // MariaDB's initialization has no `--init-file`, so load the time zones in a separate step,
+        // from standard input.
         let mut load = Command::new("sh");
         load.args(["-c", r#"exec "$@" <"$0""#]).arg(&zones);
         load.arg(program)

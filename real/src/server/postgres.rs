@@ -38,14 +38,16 @@ const VERSIONED_ROOTS: &[&str] = &[
     "/usr",
 ];
 
-/// The values of `LC_CTYPE` to try. The simulator sorts by code point and folds case by Unicode rules,
-/// and the names of such locales depend on the operating system.
+/// The values of `LC_CTYPE` to try, in order, when a data directory is initialized. To match the
+/// simulator, the server must sort by code point but convert case by Unicode rules. The name of a
+/// suitable locale depends on the operating system.
 const CHARACTER_TYPES: [&str; 3] = ["C.UTF-8", "en_US.UTF-8", "C"];
 
 /// The settings of every temporary server.
 const SETTINGS: &[&str] = &[
     "listen_addresses=",
-    // Nothing is compiled, but `jit` keeps its default value, which some drivers read.
+    // This turns off JIT compilation in effect. The setting `jit` keeps its default value, because
+    // some drivers read it.
     "jit_above_cost=-1",
     "max_connections=100",
     "max_prepared_transactions=10",
@@ -53,7 +55,8 @@ const SETTINGS: &[&str] = &[
     "TimeZone=UTC",
     "log_timezone=UTC",
     "logging_collector=off",
-    // Keeps these segments in the data directory, which is removed even if the server is killed.
+    // Keeps the dynamic shared memory segments in the data directory, which is removed even if the
+    // server is killed.
     "dynamic_shared_memory_type=mmap",
 ];
 

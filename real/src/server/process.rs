@@ -56,7 +56,8 @@ fn supervisor(script: &str, user: &User, directory: &Path) -> io::Result<Command
     Ok(command)
 }
 
-/// The standard utilities, which the scripts around a server call. NixOS has the last directory.
+/// The `PATH` for servers and for the shell scripts that start them, which need the standard
+/// utilities. The last directory is where NixOS has those.
 const SYSTEM_PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin:/run/current-system/sw/bin";
 
 /// A running server. It is stopped, and its directory is removed, on drop.
@@ -147,7 +148,8 @@ pub(super) fn run_tool(tool: &Command, user: &User, directory: &Path) -> Result<
             .arg(tool.get_program())
             .args(tool.get_args())
             .spawn()?;
-        // `wait` would close the pipe.
+        // Take the pipe out first. Otherwise `wait` would close it, and the script would then kill
+        // the tool.
         let _pipe = shell.stdin.take();
         shell.wait()
     });

@@ -25,8 +25,9 @@ const CHECKSUM_FILE: &str = "rowlock-checksum";
 
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
-/// Returns the name of a template. `key` distinguishes versions and installations, which must not
-/// share one.
+/// Returns the name under which an initialized data directory is cached. `key` identifies the
+/// version and the installation of the server, since different ones must not share a cached
+/// directory.
 pub(super) fn template_name(kind: &str, key: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
@@ -103,7 +104,8 @@ fn discard(template: &Path) -> io::Result<()> {
     fs::rename(template, discarded)
 }
 
-/// Returns a random name beside a template. Process IDs repeat in containers that share a cache.
+/// Returns a path with a random name in the same directory as `template`. The process ID would not
+/// be unique enough, because containers that share a cache can have the same process IDs.
 fn unique_sibling(template: &Path) -> PathBuf {
     let random = RandomState::new().hash_one(0);
     template.with_extension(format!("partial-{random:016x}"))
@@ -167,7 +169,8 @@ fn checksum(path: &Path) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    /// Populates a data directory and checks it. Returns whether it had to be made.
+    /// Populates a data directory and checks its contents. Returns whether it had to be initialized
+    /// from scratch, instead of being copied from the template.
     fn start(template: &Path) -> bool {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");

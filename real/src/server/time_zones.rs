@@ -10,14 +10,17 @@ use std::ops::Range;
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-/// The Unix times whose transitions are loaded. The servers convert no earlier time, and the usual
-/// zone files list no later transition.
+/// The range of Unix times whose time zone transitions are loaded. MySQL and MariaDB do not convert
+/// times before 1970, and the usual zone files list no transitions after 2038.
 pub(super) const SECONDS: Range<i64> = 0..1 << 31;
 
-/// The number of rows in one statement. A server that is being initialized reads at most 20 kB.
+/// The number of rows in one `INSERT`. During its initialization, a server accepts only statements
+/// of up to 20 kB.
 const ROWS_PER_STATEMENT: usize = 200;
 
-/// The times at which a zone changes, each with the columns of its new transition type.
+/// Returns the Unix times at which a zone changes its rules. Each comes with the SQL values that
+/// describe the new rules: the UTC offset in seconds, whether it is daylight saving time, and the
+/// abbreviation.
 fn transitions(zone: &TimeZone) -> Vec<(i64, String)> {
     let start = Timestamp::from_second(SECONDS.start).expect("the time is valid");
     let times = std::iter::once(start).chain(zone.following(start).map(|next| next.timestamp()));

@@ -81,7 +81,8 @@ impl SqliteTarget {
             busy_handler: None,
         };
         link.set_native_timeout(self.busy_timeout).await?;
-        // This is SQLite's default, which the bundled build changes.
+        // Turn foreign keys off, as they are by default in SQLite. The bundled build of the library
+        // turns them on.
         link.run_internal("PRAGMA foreign_keys = OFF").await?;
         if !self.is_durable {
             link.run_internal("PRAGMA synchronous = OFF").await?;
@@ -135,7 +136,8 @@ impl SqliteConn {
         result
     }
 
-    /// Runs `PRAGMA busy_timeout` on the handler's timeout instead of SQLite's.
+    /// Runs a `PRAGMA busy_timeout` statement so that it reads or sets the timeout of Rowlock's
+    /// replacement busy handler. SQLite's own timeout is 0 again afterward.
     async fn run_timeout_pragma(
         &mut self,
         sql: &str,
@@ -179,8 +181,9 @@ impl SqliteConn {
         result
     }
 
-    /// Executes a statement once, and also returns whether SQLite called the busy handler. It does not
-    /// where waiting could deadlock.
+    /// Executes a statement once, without waiting for locks. Also returns whether SQLite has called
+    /// the busy handler, which means that it would normally have waited. SQLite does not call the
+    /// handler if waiting could cause a deadlock.
     async fn attempt_without_waiting(
         &mut self,
         sql: &str,
@@ -191,11 +194,17 @@ impl SqliteConn {
         Ok((result, self.worker.has_called_busy_handler().await?))
     }
 
-    /// Takes the locks that a statement outside a transaction holds in SQLite's handler, but gives
-    /// up when it fails. Returns whether a transaction was opened for them.
+    /// Takes the locks that the statement `sql` would hold while it waits in SQLite's own busy
+    /// handler.
     ///
-    /// If the write lock is available, the statement is waiting for readers. A checkpoint holds the
-    /// write lock meanwhile. A writer also holds `PENDING`, as after a `COMMIT` that was busy.
+    /// Rowlock lets a busy statement fail and retries it later. Outside a transaction, the failure
+    /// releases the statement's locks, so other sessions would not be blocked as they really are.
+    /// This opens a transaction to hold those locks, and returns whether it did. The caller must
+    /// then roll it back.
+    ///
+    /// If the write lock is available, the statement must be waiting for readers. A checkpoint
+    /// holds the write lock during that wait. A writer also holds the `PENDING` lock, which this
+    /// gets by attempting a `COMMIT` that fails as busy.
     async fn take_waiter_locks(&mut self, sql: &str) -> bool {
         self.status == TransactionStatus::Idle
             && self.run_internal("BEGIN IMMEDIATE").await.is_ok()

@@ -19,7 +19,8 @@ use crate::session::session_closed_error;
 type Job = Box<dyn FnOnce(&mut Option<Connection>) + Send>;
 
 thread_local! {
-    /// Whether the connection of this thread has called its busy handler, which cannot be a closure.
+    /// Whether SQLite has called the busy handler of this thread's connection. It is a thread-local
+    /// variable because the handler must be a plain function, which cannot capture any state.
     static HAS_CALLED_BUSY_HANDLER: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -160,8 +161,9 @@ fn execute(connection: &Connection, sql: &str, args: &[Value]) -> Result<QueryRe
     })
 }
 
-/// Binds `?N` and `$N` to argument N, and each `?` to the one after the `anonymous` that were used.
-/// A parameter without an argument is `NULL`.
+/// Binds `args` to the parameters of a statement. `?N` and `$N` get argument N, counting from 1.
+/// Each plain `?` gets the next argument in order. `anonymous` counts the plain `?` parameters so
+/// far, also across the statements of a script. A parameter without an argument is `NULL`.
 fn bind(
     statement: &mut Statement<'_>,
     args: &[SqliteValue],
@@ -186,7 +188,8 @@ fn bind(
     Ok(())
 }
 
-/// Decimals and temporal values become text, which SQLite's own functions expect.
+/// Converts an argument to a SQLite value. Decimals and temporal values become text, which is what
+/// SQLite's own functions expect. Fails for intervals and arrays.
 fn encode(value: &Value) -> Result<SqliteValue, DbError> {
     Ok(match value {
         Value::Null => SqliteValue::Null,

@@ -37,7 +37,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct MySqlHarness {
     // Field order matters: sessions must be dropped before their server.
     observer: MySqlConn,
-    /// The session whose read view delays the purge, if the run needs that.
+    /// A session with an open snapshot, which keeps InnoDB from purging deleted records. It exists
+    /// only if the run needs the purge to be delayed.
     purge_blocker: Option<MySqlConn>,
     /// Keeps the throwaway server alive. `None` for an external server.
     server: Option<Arc<MySqlServer>>,

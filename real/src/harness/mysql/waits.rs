@@ -24,8 +24,8 @@ use super::observer_query;
 use crate::mysql::MySqlConn;
 use crate::session::DriverConnection;
 
-/// How long MariaDB's transaction snapshot must go unread before it is refreshed: 100 ms plus a
-/// margin.
+/// How long MariaDB's tables of transactions and locks, such as `innodb_trx`, must go unread before
+/// the server refreshes their cached contents: 100 ms plus a margin.
 const SNAPSHOT_AGE: Duration = Duration::from_millis(120);
 
 /// A predicate that matches sessions waiting for a metadata lock, a table lock or a user-level
@@ -52,7 +52,8 @@ pub(super) struct WaitTracker {
     has_metadata_locks: bool,
     /// The blocked connections, each with its requested lock once that is known.
     order: Vec<(i64, Option<String>)>,
-    /// When MariaDB's snapshot was last read.
+    /// The time at which MariaDB's tables of transactions and locks were last read. The server
+    /// refreshes them only after 100 ms without a reader.
     last_read: Option<Instant>,
 }
 

@@ -30,7 +30,8 @@ use crate::server::{MySqlServer, PostgresServer};
 use crate::session::LiveSession;
 use crate::target::Target;
 
-/// Starts the DBMS of a target or connects to it. Also returns the session for [`Database::admin`].
+/// Starts the database server that `target` names, or connects to it. For a temporary PostgreSQL
+/// server, it also returns a superuser session, which becomes [`Database::admin`].
 pub(super) fn open(
     target: &Target,
     sandbox: Sandbox,
@@ -91,7 +92,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
         None
     }
 
-    /// Returns the DBMS itself if its programs open a file. It then has no sessions, and each run has a
+    /// Returns this DBMS as `Sqlite` if programs open the database as a file, and `None` if they
+    /// connect to a server. A file has no sessions, so each run uses a
     /// [`FileRun`](super::sqlite::FileRun) instead.
     fn file(&self) -> Option<&sqlite::Sqlite> {
         None
@@ -104,7 +106,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
 
     // The sessions of processes.
 
-    /// Prepares a new connection for a protocol in which the server speaks first.
+    /// Queues the server's greeting for a new client connection, if the server sends the first
+    /// message in this protocol. MySQL does, and PostgreSQL does not.
     fn greet(&self, _connection: &mut Connection) {}
 
     /// Opens the session that the client of a connection has asked for, and runs `statements` in it.
@@ -118,8 +121,9 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Opens a session like one of an earlier run, so that its statements can be sent again.
     fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<DbSession, DbError>;
 
-    /// Returns the ID of each session whose reply the run awaits, with the IDs of the sessions that block
-    /// it. An empty list means that the session is still working. Also stores the blockers in its request.
+    /// Returns the ID of each session whose reply the run is waiting for, with the IDs of the
+    /// sessions that block it. An empty list means that the session is not blocked, but still
+    /// working. The blockers are also stored in the connection's running request.
     fn find_blockers(&self, run: &mut Execution<'_>) -> Result<Vec<(i32, Vec<i32>)>, Halt>;
 
     /// Describes a resource of a connection that others can wait for, such as "an open transaction".
@@ -128,7 +132,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Asks a connection in which database and schemas it looks for tables.
     fn place(&self, connection: &mut Connection) -> Option<Place>;
 
-    /// Ends the session that has been taken from a connection, and waits until its locks are released.
+    /// Ends the server session `backend`, which the caller has removed from the connection `at`,
+    /// and waits until its locks are released.
     fn close(&self, run: &mut Execution<'_>, at: usize, backend: DbSession) -> Result<(), Halt>;
 
     /// Kills the session with this ID, and waits until its locks are released.
@@ -141,15 +146,19 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// reads could then cause serialization failures in the processes.
     fn connect_observer(&self, created: Option<&str>) -> Result<DbSession, DbError>;
 
-    /// Opens a session whose locks [pause](super::pause) the statements of the run.
+    /// Opens a session in which Rowlock holds the locks that [pause](super::pause) the statements
+    /// of the run in the middle of their execution.
     fn connect_keeper(&self, run: &mut Execution<'_>) -> Result<LiveSession, DbError>;
 
-    /// Advances each sequence or `AUTO_INCREMENT` counter by a different amount, which shows the judge
-    /// which values are generated keys. If a counter cannot advance, the judge compares its keys exactly.
+    /// Advances each sequence or `AUTO_INCREMENT` counter by a different amount. Comparing such a
+    /// run with a normal one shows which values are generated keys, and so may differ between
+    /// correct runs. If a counter cannot be advanced, its keys are compared exactly, like other
+    /// values.
     fn skip_keys(&self, run: &mut Execution<'_>) -> Result<(), Halt>;
 
-    /// Returns the statements that add [delays](crate::harness::free) to writes. `replaces` says whether
-    /// a process may send `REPLACE`.
+    /// Returns the statements that add short random [delays](crate::harness::free) to all writes,
+    /// which makes races more likely in a run that is not scheduled. `replaces` is whether a
+    /// process may send MySQL's `REPLACE`.
     fn delays(&self, run: &mut Execution<'_>, replaces: bool) -> Result<Vec<String>, Halt>;
 
     /// Returns the statement that exempts a session from row security policies.
@@ -157,8 +166,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
         None
     }
 
-    /// Returns the tables whose policies do not apply to a new session, because its role owns them or
-    /// is exempt.
+    /// Returns the tables whose row security policies do not apply to a new session, because the
+    /// session's role owns the table or bypasses row security.
     fn tables_with_skipped_policies(&self) -> Vec<String> {
         Vec::new()
     }
@@ -186,7 +195,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
         self.set_up(database, setup)
     }
 
-    /// Drops the template, if there is one.
+    /// Drops the template, which is the saved copy of the database after its setup, if there is
+    /// one.
     fn drop_template(&self, _database: &Database) -> Result<(), ProxyError> {
         Ok(())
     }
@@ -203,31 +213,43 @@ pub(crate) struct DbmsInfo {
     pub(crate) can_defer_commit: bool,
     /// Whether [`Dbms::close`] waits for a running statement instead of killing it.
     pub(crate) close_waits: bool,
-    /// Returns the names that the server gives to itself, its user and its database.
+    /// A query that returns the values by which the server identifies itself: its version, the
+    /// current user and the current database.
     pub(crate) identity: &'static str,
     /// Lists the names of the databases.
     pub(crate) databases: &'static str,
-    /// Lists each table's name for users, and its `FROM` item.
+    /// A query that lists the tables. Its columns are the name to show to users, and the SQL that
+    /// refers to the table in a `FROM` clause.
     pub(crate) tables: &'static str,
-    /// Lists each column: its table's name for users and in SQL, its name, whether it is in the
-    /// primary key, whether the server computes it, and the table that it refers to.
+    /// A query that returns one row for each column of a table. Its values are the table's name as
+    /// shown to users, the table's name as written in SQL, the column's name, whether it is part of
+    /// the primary key, whether it is a generated column, and the table that its foreign key refers
+    /// to, if any.
     pub(crate) columns: &'static str,
-    /// Lists the sequences that have given out a value, each with the last one.
+    /// A query that lists the sequences that have been used, each with the last value that it has
+    /// returned.
     pub(crate) sequences: Option<&'static str>,
-    /// Moves each sequence whose increment exceeds 1 to at least its value in the JSON object `$1`, and
-    /// returns the new object.
+    /// A query that advances each sequence whose increment exceeds 1 to at least the value that the
+    /// JSON object `$1` has for it. It returns an object of the same form with the resulting
+    /// values. The keys are the OIDs of the sequences.
     pub(crate) advance_sequences: Option<&'static str>,
-    /// Lists the state other than rows that a transaction can change, such as the locks of its session.
+    /// A query that lists the state that statements can change besides the rows of tables, such as
+    /// advisory locks and the values of sequences.
     pub(crate) state_besides_rows: &'static str,
     /// Starts a read-only transaction, and takes its snapshot.
     pub(crate) begin_snapshot: &'static [&'static str],
-    /// Gives a program's transaction the settings of an observer, so that the proxy can query in it.
+    /// The statements to run before the proxy borrows a program's open transaction for its own
+    /// queries. They save the program's settings, and switch to those that the proxy's queries
+    /// need.
     pub(crate) begin_borrowing: &'static [&'static str],
-    /// Restores the program's settings afterward.
+    /// The statements that restore a program's settings after the proxy has run its own queries in
+    /// the program's transaction.
     pub(crate) end_borrowing: &'static [&'static str],
-    /// Builds the query for [`Execution::data_version`] from the `FROM` items of tables.
+    /// Builds the query for [`Execution::data_version`], whose result changes when a write is
+    /// committed. The argument lists the tables, each as it is written in a `FROM` clause.
     pub(crate) data_version: fn(&[String]) -> String,
-    /// Builds a query for a table whose lock would block a dump, from comma-separated session IDs.
+    /// Builds a query that returns a table on which one of the given sessions holds a lock that
+    /// would block a dump. The argument is a comma-separated list of session IDs.
     pub(crate) locked_table: Option<fn(&str) -> String>,
     pub(crate) checksums: fn(&mut DbSession) -> Result<Checksums, String>,
 }

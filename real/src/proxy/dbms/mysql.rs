@@ -20,7 +20,8 @@ use crate::proxy::mysql::{Session, isolation_sql, mentions_lock};
 use crate::proxy::{Database, Halt, Place, dump};
 use crate::session::LiveSession;
 
-/// Stands for a blocker that the server does not name.
+/// A placeholder session ID. It marks a session as blocked when the server does not report which
+/// session blocks it.
 const UNKNOWN_BLOCKER: i32 = 0;
 
 /// Generates the statements that make each `AUTO_INCREMENT` column skip a different number of values.
@@ -53,7 +54,8 @@ const INFO: DbmsInfo = DbmsInfo {
             FROM information_schema.key_column_usage WHERE table_schema = DATABASE() GROUP BY 1, 2
         ) k ON k.child = c.table_name AND k.name = c.column_name
         WHERE c.table_schema = DATABASE()",
-    // `AUTO_INCREMENT` stays ahead of the rows by itself.
+    // These queries are not needed, because MySQL raises an `AUTO_INCREMENT` counter above any key
+    // that is inserted.
     sequences: None,
     advance_sequences: None,
     state_besides_rows: "SELECT object_name FROM performance_schema.metadata_locks \
@@ -168,8 +170,9 @@ impl Dbms for MySql {
         let busy: Vec<_> = awaited.iter().copied().map(identify).collect();
         let all: Vec<_> = (0..run.connections.len()).map(identify).collect();
         let active = runtime.block_on(harness.running(&busy, &all))?;
-        // MariaDB names blockers only every 100 ms. It breaks a deadlock before the wait begins, so
-        // they are needed only to label a new wait.
+        // MariaDB updates its list of blockers only every 100 ms, so querying it is slow. It breaks
+        // a deadlock before the wait begins, so the blockers are needed only to describe a new
+        // wait.
         let is_new = |at: &usize| {
             run.connections[*at]
                 .running
@@ -195,7 +198,8 @@ impl Dbms for MySql {
                 let ids = blockers.map(|blocker| all[usize::from(blocker.0)].1 as i32);
                 running.blockers = ids.chain([UNKNOWN_BLOCKER]).collect();
             }
-            // Blockers from an earlier call may form a cycle that no longer exists.
+            // Do not return the blockers from an earlier call. They may form a cycle that no longer
+            // exists, which would look like a deadlock.
             let current = match (&blocked, running.blockers.is_empty()) {
                 (None, false) => vec![UNKNOWN_BLOCKER],
                 _ => running.blockers.clone(),
@@ -246,7 +250,8 @@ impl Dbms for MySql {
         })
     }
 
-    /// Kills the session, because the server would close the connection before it releases the locks.
+    /// Ends the session with `KILL`. After a normal disconnect, the server would close the
+    /// connection before it releases the locks, so the proxy could not tell when they are gone.
     fn close(&self, run: &mut Execution<'_>, _at: usize, backend: DbSession) -> Result<(), Halt> {
         self.terminate(run, backend.pid)
     }

@@ -27,13 +27,15 @@ use crate::session::LiveSession;
 /// The database that holds a copy of the initial state on a throwaway server.
 const TEMPLATE: &str = "rowlock_template";
 
-/// The maximum number of idle sessions that are kept for programs.
+/// The maximum number of idle server sessions that are kept for reuse by later connections of
+/// programs.
 const SPARE_BACKENDS_MAX: usize = 8;
 
 const SKIPPED_POLICIES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
     WHERE relrowsecurity AND NOT pg_catalog.row_security_active(oid) ORDER BY 1";
 
-/// Makes each sequence that has room skip a different number of values.
+/// A statement that advances each sequence by a different amount, so that the generated keys differ
+/// from those of a normal run. It skips the sequences whose range is too small for that.
 const KEY_GAPS: &str = "
 SELECT setval(seqrelid, nextval(seqrelid) + sign(seqincrement)::int * (1000 + n % 400 * 37))
 FROM (SELECT *, row_number() OVER (ORDER BY seqrelid) AS n FROM pg_sequence
@@ -48,7 +50,8 @@ const INFO: DbmsInfo = DbmsInfo {
     identity: "SELECT version(), current_setting('server_version'), \
         current_setting('server_version_num'), current_user::text, current_database()::text",
     databases: "SELECT datname::text FROM pg_catalog.pg_database WHERE oid >= 16384",
-    // A table behind a gate has been renamed.
+    // To pause statements, Rowlock may have renamed a table to `rowlock_gated_NAME`, and put a view
+    // in its place. This query reports the original name.
     tables: "
         SELECT CASE WHEN pg_table_is_visible(oid) THEN '' ELSE relnamespace::regnamespace || '.' END
                 || regexp_replace(relname, '^rowlock_gated_', ''),
@@ -107,7 +110,9 @@ const INFO: DbmsInfo = DbmsInfo {
 struct Postgres {
     harness: RefCell<PostgresHarness>,
     has_template: Cell<bool>,
-    /// Whether the tables of the template have been [rewritten](rewrite_tables).
+    /// Whether the tables of the template database have been [truncated and
+    /// refilled](rewrite_tables), so that they have the same physical layout as after a restore of
+    /// their rows.
     is_rewritten: Cell<bool>,
 }
 
@@ -266,7 +271,8 @@ impl Dbms for Postgres {
 
     fn place(&self, connection: &mut Connection) -> Option<Place> {
         let mut place = Place::default();
-        // Unlike a query, this takes no snapshot, after which the isolation level could not be set.
+        // Use `SHOW`, because it takes no snapshot. After a `SELECT`, the client could no longer
+        // set the isolation level of its transaction.
         let path = connection.query_hidden("SHOW search_path").ok()?;
         for list in Statement::batch(&path.concat().concat(), Dialect::Postgres) {
             let names = list.tokens().iter().filter_map(Token::name);
@@ -276,8 +282,9 @@ impl Dbms for Postgres {
         Some(place)
     }
 
-    /// Keeps the session of an HTTP server as a pooler does. A new backend would spend most of its time
-    /// on filling its caches.
+    /// Ends a session. If the client is an HTTP server that was started before the run, the session
+    /// is instead reset and kept for reuse, as a connection pooler would do. A new backend would
+    /// spend most of its time on filling its caches.
     fn close(
         &self,
         run: &mut Execution<'_>,
@@ -391,12 +398,14 @@ impl Dbms for Postgres {
         result
     }
 
-    /// Only a throwaway server gets a template, because no other database of an existing server may be
-    /// touched.
+    /// Resets the database by copying a template database, or by running the setup if there is no
+    /// template. Only a temporary server gets a template, because Rowlock must not create or change
+    /// any other database on an existing server.
     fn reset(&self, database: &Database, setup: Setup<'_>, saves: bool) -> Result<(), Halt> {
         let name = self.target(None).database().to_owned();
         let restores_tables = &database.restores_tables;
-        // Dropping the database fails if a run left a prepared transaction, which the harness ends.
+        // The copy fails if a run has left a prepared transaction, because the database then cannot
+        // be dropped. In that case `set_up` runs below, and rolls that transaction back.
         let load = |admin: &mut DbSession| copy_database(admin, TEMPLATE, &name).is_ok();
         let is_loaded =
             self.has_template.get() && database.admin.borrow_mut().as_mut().is_some_and(load);

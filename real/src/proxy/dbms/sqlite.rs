@@ -22,13 +22,17 @@ use crate::server::template::copy_private_tree;
 use crate::session::LiveSession;
 use crate::sqlite::Journal;
 
-/// The reason that an operation on a server's session fails. A program gets it if it connects to a server.
+/// The error message for operations that need a database server, when the database is a SQLite
+/// file. A program gets this message if it tries to connect to a server.
 const NO_SERVER: &str = "this check runs on a SQLite file, so there is no server to connect to";
 
-/// The name of the file in `DATABASE_PATH`.
+/// The name of the database file whose path programs get in the environment variable
+/// `DATABASE_PATH`.
 const FILE_NAME: &str = "database.db";
 
-/// Only a search runs on SQLite, so the queries for confirmations, dumps and scans are empty.
+/// The features and the queries of SQLite. Programs on SQLite are only searched for races. The
+/// queries that are needed only to confirm a counterexample, to make a dump or to run a scan are
+/// therefore empty.
 static INFO: DbmsInfo = DbmsInfo {
     // A program that tries to reach PostgreSQL is told why it cannot.
     protocol: WireProtocol::Postgres,
@@ -38,8 +42,9 @@ static INFO: DbmsInfo = DbmsInfo {
     close_waits: false,
     identity: "",
     databases: "",
-    // A virtual table can be read if its module is built in, which makes the tables behind it shadow tables.
-    // The layout of those depends on the order of the writes.
+    // Include a virtual table only if its module is built in, since it cannot be read otherwise.
+    // SQLite then lists the tables that store its data as shadow tables. Those are excluded,
+    // because their contents depend on the order of the writes.
     tables: r#"SELECT name, format('"%w"', name) FROM pragma_table_list t
         WHERE schema = 'main' AND name NOT GLOB 'sqlite_*' AND (type = 'table' OR type = 'virtual' AND EXISTS (
             SELECT 1 FROM pragma_table_list WHERE type = 'shadow' AND instr(name, t.name || '_') = 1))
@@ -51,41 +56,46 @@ static INFO: DbmsInfo = DbmsInfo {
     begin_snapshot: &[],
     begin_borrowing: &[],
     end_borrowing: &[],
-    // A constant suffices, because each step of a run tells whether it has changed rows.
+    // A constant is enough. On SQLite, changes are detected by comparing the tables after each
+    // step.
     data_version: |_| "SELECT 0, 0".to_owned(),
     locked_table: None,
     checksums: |_| Err(NO_SERVER.to_owned()),
 };
 
-/// The choices of the programs of the current case, as far as their runs have shown them.
+/// The way in which the programs of the current case use their SQLite file, as far as earlier runs
+/// have revealed it. Later runs prepare the file accordingly.
 #[derive(Debug, Default)]
 struct Adopted {
-    /// The file that they open instead of the one in `DATABASE_URL`.
+    /// The path of the file that the programs open, if they ignore the one in `DATABASE_URL`.
     path: Option<PathBuf>,
-    /// Whether they switch the file to WAL mode.
+    /// Whether the programs switch the database file to WAL mode.
     wal_mode: bool,
 }
 
-/// The source of the contents of the template.
+/// The source of the contents of the template, which is the database file that each run starts
+/// from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// Nothing has been put into it.
+    /// The template is empty, because there is neither a setup that fills it nor an existing file.
     Empty,
     Setup,
-    /// The case has no setup, and the user has a file at the adopted path.
+    /// The template is a copy of the user's own file, at the path that the programs open. That file
+    /// is used if no setup has filled the template.
     UserFile,
 }
 
 #[derive(Debug)]
 pub(crate) struct Sqlite {
     template: RefCell<DatabaseCopy>,
-    /// `None` while the template has yet to be made.
+    /// The source of the template file's contents, or `None` if the template has yet to be created.
     origin: Cell<Option<Origin>>,
     adopted: RefCell<Adopted>,
     journal: Journal,
     sandbox: Sandbox,
     runtime: Handle,
-    /// It has Rowlock's copies of the database, and the directories of the programs and of the setup.
+    /// A temporary directory that contains Rowlock's copies of the database, the directory in which
+    /// programs find the database, and a saved copy of that directory after the setup.
     directory: SharedDirectory,
     setup_files: RefCell<Files>,
 }
@@ -147,17 +157,21 @@ impl Sqlite {
         self.directory.path().join("run")
     }
 
-    /// Returns the copy of that directory as the setup commands have left it.
+    /// Returns the path of the saved copy of the programs' database directory, as the setup
+    /// commands have left it.
     fn setup_directory(&self) -> PathBuf {
         self.directory.path().join("setup")
     }
 
-    /// Removes the traces of the last run from the directory of the programs.
+    /// Restores the programs' database directory to its state after the setup, which removes any
+    /// files of the previous run.
     pub(crate) fn reset_directory(&self) -> Result<(), Halt> {
         replace_directory(&self.program_directory(), Some(&self.setup_directory()))
     }
 
-    /// Makes later runs start from the database at `path`, and from the present directory of the programs.
+    /// Saves the result of a setup command as the initial state of later runs. That state consists
+    /// of the database file at `path`, and the current contents of the programs' database
+    /// directory.
     pub(crate) fn save_setup(&self, path: &Path) -> Result<(), Halt> {
         self.load_template(path)?;
         replace_directory(&self.setup_directory(), Some(&self.program_directory()))?;
@@ -167,7 +181,8 @@ impl Sqlite {
             .map_err(unusable)
     }
 
-    /// Returns the view of the setup commands. Each run gets a successor of it.
+    /// Returns the private view of the file system in which the setup commands run. Each run gets a
+    /// new view that starts with the changes that those commands have made.
     pub(crate) fn setup_files(&self) -> Files {
         self.setup_files.borrow().clone()
     }
@@ -176,8 +191,9 @@ impl Sqlite {
         self.adopted.borrow().path.is_some()
     }
 
-    /// Makes later runs put the database at a path that the programs have chosen, in their private view of the
-    /// files. Returns false if they have chosen one before.
+    /// Records that the programs open their database at `path`, and not at the path that Rowlock
+    /// offers. Later runs put the database there, in the programs' private view of the file system.
+    /// Returns false, and changes nothing, if such a path has already been recorded.
     pub(crate) fn adopt_path(&self, path: &Path) -> bool {
         let is_first = !self.has_adopted_path();
         if is_first {
@@ -187,10 +203,12 @@ impl Sqlite {
         is_first
     }
 
-    /// Makes later runs start in WAL mode, and returns whether that is a change.
+    /// Makes later runs start with the database file already in WAL mode, and returns whether that
+    /// is a change.
     ///
-    /// Nearly every application asks for that mode when it connects. The switch happens once in the life of a
-    /// file, and fails if two connections make it at once. That failure would hide every other race.
+    /// Nearly every application asks for WAL mode when it connects. The mode is stored in the file,
+    /// so the actual switch happens only once, and it fails if two connections attempt it at the
+    /// same time. If every run included the switch, that failure would hide all other races.
     pub(crate) fn adopt_wal_mode(&self) -> Result<bool, Halt> {
         let template = self.template.borrow();
         // The programs create this file themselves, and may rely on its absence.
@@ -221,14 +239,16 @@ impl Sqlite {
     /// Replaces the initial state with the database at a path.
     fn load_template(&self, path: &Path) -> Result<(), Halt> {
         let mut template = self.template.borrow_mut();
-        // The query completes a recovery, which each run would otherwise begin with.
+        // The query makes SQLite recover the file from its journal now, if necessary. Otherwise
+        // every run would begin with that recovery.
         template
             .load(path)
             .and_then(|()| template.run_script("PRAGMA schema_version"))
             .map_err(unusable)
     }
 
-    /// Returns the notes on the file from which the runs have started.
+    /// Returns the notes for the user about the database file from which the runs have started, if
+    /// the programs have chosen its path or its journal mode.
     pub(crate) fn notes(&self) -> Vec<Note> {
         let adopted = self.adopted.borrow();
         let mut notes = Vec::from_iter(adopted.path.as_ref().map(|path| {
@@ -257,7 +277,8 @@ impl Dbms for Sqlite {
         Dialect::Sqlite
     }
 
-    /// Each program has its own version, which need not be that of Rowlock.
+    /// Returns `SQLite` without a version number, and mentions WAL mode if the file uses it. Each
+    /// program has its own SQLite library, whose version may differ from the one in Rowlock.
     fn version(&self) -> String {
         let is_in_wal_mode = self.template.borrow().is_in_wal_mode();
         format!("SQLite{}", if is_in_wal_mode { " in WAL mode" } else { "" })

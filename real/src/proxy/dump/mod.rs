@@ -20,16 +20,19 @@ use crate::client::DbSession;
 /// Runs a query, and returns its rows as text or the message of its error.
 pub type Query<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Vec<String>>, String>;
 
-/// The number of rows above which a table counts as large, and that one `INSERT` then has.
+/// The maximum number of rows in one generated `INSERT`. A table with more rows than this counts as
+/// large.
 const BATCH_ROWS: usize = 1_000;
 
 /// A checksum of the rows of each table and materialized view, by its name.
 pub(super) type Checksums = BTreeMap<String, String>;
 
-/// Returns `case` with a setup that creates the current contents of the database. These are lost.
+/// Dumps the database, and returns a copy of `case` whose setup is that dump. To verify the dump,
+/// this empties the database and loads the dump into it, so the original contents are lost.
 ///
 /// # Errors
-/// Returns the reason if no script can, as when the setup has changed something outside the database.
+/// Returns the reason if no dump can reproduce the current state, for example because the setup has
+/// changed something outside the database.
 pub(crate) fn import(
     database: &mut Database,
     case: &Case,
@@ -41,8 +44,9 @@ pub(crate) fn import(
         setup_steps: Vec::new(),
         ..case.clone()
     };
-    // Loading a dump computes materialized views and generated columns again. The cross-check and a
-    // confirmation start from the dump too, so they could not notice a difference.
+    // Loading a dump computes materialized views and generated columns again, which may give other
+    // rows. Compare them here. Later comparisons of the simulator with a real server start from the
+    // dump on both sides, so they could not notice that.
     let original = checksums(database)?;
     database
         .set_up(&imported, interrupt)
@@ -82,7 +86,8 @@ pub(super) fn as_text(result: QueryResult) -> Vec<Vec<String>> {
     result.rows.iter().map(texts).collect()
 }
 
-/// Fails if the query `sql` lists something that a dump would omit.
+/// Runs the query `sql`, which lists objects or settings that a dump cannot include. Fails with a
+/// message that names the first of them, if there is any.
 fn reject_omissions(query: Query<'_>, sql: &str) -> Result<(), String> {
     match query(sql)?.first() {
         Some(row) => Err(format!("a dump omits {}", row[0])),

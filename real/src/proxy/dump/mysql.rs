@@ -6,7 +6,8 @@ use crate::client::DbSession;
 use crate::harness::mysql::quote_identifier;
 use crate::harness::restore::mysql_checksum;
 
-/// Lists what can affect a session although this module does not dump it.
+/// A query that lists the objects which can affect a session, but which this module does not dump.
+/// They are events, the tables of other databases, and special kinds of table such as sequences.
 const OMISSIONS: &str = "
 SELECT CAST(CONCAT('the table ', table_schema, '.', table_name) AS CHAR)
 FROM information_schema.tables
@@ -15,8 +16,9 @@ WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_sc
 UNION ALL
 SELECT CAST(CONCAT('the event ', event_name) AS CHAR) FROM information_schema.events";
 
-/// Lists the kind and the name of each table, routine, view and trigger. Triggers that have the same
-/// event fire in the order of their creation.
+/// The queries that list the tables, the routines, the views and the triggers. Each row has the
+/// kind and the name of an object. Triggers are listed in the order in which they fire, because
+/// triggers for the same event fire in the order of their creation, and a dump must preserve that.
 pub(super) const OBJECTS: [&str; 4] = [
     "SELECT 'TABLE', CAST(table_name AS CHAR) FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' ORDER BY 2",
@@ -41,7 +43,8 @@ ORDER BY 1, ordinal_position";
 const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob vector geometry point \
     linestring polygon multipoint multilinestring multipolygon geomcollection geometrycollection";
 
-/// The mode in which tables are described and loaded. It keeps a key of 0, and accepts invalid dates.
+/// Sets the SQL mode in which tables are dumped and loaded. In this mode, inserting 0 into an
+/// `AUTO_INCREMENT` column stores 0, and invalid dates are accepted.
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
 /// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
@@ -118,7 +121,8 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
     Ok(script)
 }
 
-/// Returns the statements that insert the rows of a table. `columns` are its rows of [`COLUMNS`].
+/// Reads the rows of `table`, and returns the `INSERT` statements that recreate them. `columns` are
+/// the rows that the query [`COLUMNS`] has returned for this table.
 pub(super) fn inserts(
     query: Query<'_>,
     table: &str,
@@ -130,7 +134,8 @@ pub(super) fn inserts(
         .zip(columns)
         .filter(|(_, column)| column[2] == "json")
     {
-        // MySQL's JSON can hold dates and bytes. Their text, and the checksum, is that of a string.
+        // A JSON value in MySQL can contain typed values, such as dates and bytes. A dump would
+        // turn them into strings, and the table's checksum would not reveal that.
         let sql = format!(
             "SELECT 'the type of a JSON value' FROM {table} \
              WHERE {name} <> CAST(CAST({name} AS CHAR) AS JSON) LIMIT 1"
@@ -151,7 +156,8 @@ pub(super) fn inserts(
         };
         format!("COALESCE(CAST({literal} AS CHAR), 'NULL')")
     });
-    // Without a primary key, the order of the rows is that of their insertion.
+    // `USE INDEX ()` reads the rows in their stored order. For a table without a primary key, that
+    // is the order of their insertion, which the dump must preserve.
     let literals = Vec::from_iter(literals).join(", ");
     let rows = query(&format!("SELECT {literals} FROM {table} USE INDEX ()"))?;
     let names = names.join(", ");
@@ -160,7 +166,7 @@ pub(super) fn inserts(
         let tuples = tuples.join("),\n(");
         format!("INSERT INTO {table} ({names}) VALUES ({tuples});\n")
     };
-    // Each statement is a transaction, which makes single rows slow to load.
+    // Each `INSERT` is a transaction of its own, so a large table would be slow to load row by row.
     let size = if rows.len() > BATCH_ROWS {
         BATCH_ROWS
     } else {

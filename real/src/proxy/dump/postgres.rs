@@ -10,7 +10,8 @@ use crate::proxy::tables::postgres_checksum;
 use crate::sandbox::Sandbox;
 use crate::sandbox::postgres::UNRESTRICTED;
 
-/// Lists what can affect a session although it is not in the dump of a database.
+/// A query that lists the state which can affect a session, but which `pg_dump` does not include in
+/// the dump of a database: roles, settings of databases and roles, and prepared transactions.
 const OMISSIONS: &str = "
 SELECT 'the role ' || rolname FROM pg_catalog.pg_roles
 WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls')
@@ -41,7 +42,8 @@ pub(crate) fn checksums(session: &mut DbSession) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
-/// Dumps the database `name`. `session` is in that database, unless the dump is to have no rows.
+/// Returns an SQL script that recreates the database `name`, with its rows if `with_rows` is true.
+/// In that case `session` must be connected to the same database.
 pub(crate) fn dump(
     session: &mut DbSession,
     harness: &PostgresHarness,
@@ -82,7 +84,8 @@ pub(crate) fn dump(
     let sections: &[&str] = if with_rows {
         &[]
     } else {
-        // The holder of a lock may be waiting for the proxy.
+        // Limit the wait for locks. The program that holds a lock may itself be waiting for the
+        // proxy, which is busy with this dump.
         &["--schema-only", "--lock-wait-timeout=5000"]
     };
     let role: &[&str] = match harness.target().sandbox {
@@ -125,7 +128,8 @@ fn in_creation_order(list: &str) -> String {
         let Some(first) = entries.iter().position(|entry| oid(entry).is_some()) else {
             continue;
         };
-        // The other entries may depend on these, so they follow all of them.
+        // The remaining entries may depend on these indexes or constraints, so they are sorted
+        // after all of them.
         entries[first..].sort_by_key(|entry| oid(entry).map_or(u64::MAX, u64::from));
     }
     entries.join("\n") + "\n"

@@ -1,5 +1,6 @@
-//! Reads the rows of a database through a connection that belongs to someone else. It sees the
-//! uncommitted rows of that connection, and sends nothing but queries.
+//! Reads the rows of a database through a connection of the application or of its tests, so that
+//! the uncommitted rows of that connection are included. It sends only queries, and so changes
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ WHERE oid >= 16384 AND provolatile = 'v'
     AND oid NOT IN (SELECT objid FROM pg_catalog.pg_depend WHERE objid >= 16384 AND deptype = 'e')
 ORDER BY 1, 2";
 
-/// Like [`POSTGRES_COLUMNS`]. The last value tells whether the column is part of the primary key.
+/// Lists the columns of SQLite's tables, in the same form as [`POSTGRES_COLUMNS`]. However, the
+/// qualified name is empty, and the last value is whether the column is part of the primary key.
 const SQLITE_COLUMNS: &str = "
 SELECT m.name, c.name, lower(c.type), '', CAST(c.pk > 0 AS text)
 FROM sqlite_master m, pragma_table_info(m.name) c WHERE m.type = 'table' ORDER BY 1, c.cid";
@@ -47,24 +49,28 @@ FROM sqlite_master m, pragma_table_info(m.name) c WHERE m.type = 'table' ORDER B
 /// The table in which SQLite keeps the last key of each `AUTOINCREMENT` column.
 const SQLITE_SEQUENCES: &str = "sqlite_sequence";
 
-/// The tables of a database, and its other objects that show whether the schema has changed.
+/// A description of a database's schema. It has the tables with their columns, and a list of other
+/// objects, such as indexes and functions. Comparing two catalogs shows whether the schema has
+/// changed.
 #[derive(Clone, Debug)]
 pub struct Catalog {
     dialect: Dialect,
     tables: Vec<CatalogTable>,
-    /// The kind and the name of each.
+    /// The objects other than tables, such as sequences, indexes and functions. Each entry is the
+    /// kind and the name of an object.
     objects: Vec<Vec<String>>,
-    /// The qualified names of the tables and sequences whose contents are read from others, with the
-    /// names of those.
+    /// Maps the qualified name of a table or sequence to the qualified name of the copy from which
+    /// its contents are read. There are entries only if the tests work on copies in another schema.
     origins: BTreeMap<String, String>,
     conversions: Vec<Conversion>,
 }
 
-/// A table and a column of SQLite, and the expression that gives its values in the notation of another
-/// database.
+/// A rule for converting the values of a SQLite column to the notation of another database. The
+/// fields are the table, the column, and the SQLite expression that returns the converted value.
 pub type Conversion = (String, String, String);
 
-/// Catalogs are equal if they have the same objects, wherever their contents are read from.
+/// Two catalogs are equal if they have the same dialect, tables and other objects. It does not
+/// matter whether their rows are read from copies in another schema, or are converted.
 impl PartialEq for Catalog {
     fn eq(&self, other: &Catalog) -> bool {
         (self.dialect, &self.tables, &self.objects)
@@ -75,24 +81,28 @@ impl PartialEq for Catalog {
 /// The contents of a database, as [`Catalog::rows`] reads them.
 #[derive(Debug, Default)]
 pub struct Rows<'a> {
-    /// A script that inserts the rows of the tables that have at most 1,000. It must run with foreign
-    /// keys and triggers turned off.
+    /// A script that inserts the rows of all tables that have at most 1,000 rows. It must run with
+    /// foreign keys and triggers turned off.
     pub script: String,
-    /// The other tables, each with a text that changes when its rows do.
+    /// The tables that have more than 1,000 rows, whose rows are not in `script`. Each comes with a
+    /// fingerprint that changes when its rows change.
     pub large: Vec<(&'a CatalogTable, String)>,
-    /// A script that sets the sequences, each with a statement of its own.
+    /// A script that restores the current values of the sequences, with one statement for each
+    /// sequence.
     pub sequences: String,
 }
 
 /// A table in a [`Catalog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogTable {
-    /// Its rows of the query for columns, of which there is at least one.
+    /// The rows that the catalog query has returned for this table, one for each column. There is
+    /// at least one. Each row starts with the table's name, the column's name and the column's
+    /// type.
     columns: Vec<Vec<String>>,
 }
 
 impl CatalogTable {
-    /// Returns its name, without a schema and without quotes.
+    /// Returns the name of the table, without a schema and without quotes.
     pub fn name(&self) -> &str {
         &self.columns[0][0]
     }
@@ -102,7 +112,7 @@ impl CatalogTable {
         self.columns.iter().map(|column| &*column[1])
     }
 
-    /// Returns those that hold a date with a time.
+    /// Returns the names of the columns whose type is `timestamp` or `datetime`.
     pub fn timestamp_columns(&self) -> impl Iterator<Item = &str> {
         let is_timestamp = |column: &&Vec<String>| {
             let name = column[2].split([' ', '(']).next();
@@ -112,7 +122,8 @@ impl CatalogTable {
         columns.map(|column| &*column[1])
     }
 
-    /// Returns those that `no race` compares, given the tables and columns that it is told to ignore.
+    /// Returns the names of the columns whose values the built-in check `no race` compares between
+    /// runs. `ignore` lists the tables and columns that are excluded from that comparison.
     pub fn compared_columns(&self, ignore: &[String]) -> Vec<Arc<str>> {
         let table = Table {
             name: self.name().into(),
@@ -122,7 +133,8 @@ impl CatalogTable {
         rowlock_oracle::compared_columns(&table, ignore)
     }
 
-    /// Returns the columns for which the last value of the query is true.
+    /// Returns the columns that the catalog query has flagged. On PostgreSQL these are the columns
+    /// that are `GENERATED ALWAYS AS IDENTITY`, and on SQLite those of the primary key.
     fn flagged(&self) -> impl Iterator<Item = &Vec<String>> {
         self.columns.iter().filter(|column| column[4] == "1")
     }
@@ -146,7 +158,8 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Runs a query, and checks the width of its rows, which another program has passed on.
+/// Runs a query, and fails unless each row has `width` columns. The check is needed because `query`
+/// may relay the rows from another process.
 fn rows_of(query: Query<'_>, sql: &str, width: usize) -> Result<Vec<Vec<String>>, String> {
     let rows = query(sql)?;
     if rows.iter().all(|row| row.len() == width) {
@@ -205,7 +218,8 @@ impl Catalog {
         })
     }
 
-    /// Returns this catalog with other expressions for the values of some columns.
+    /// Returns this catalog with `conversions`, which are SQL expressions that are read in place of
+    /// some SQLite columns, in order to convert their values for another database.
     #[must_use]
     pub fn with_conversions(self, conversions: Vec<Conversion>) -> Catalog {
         Catalog {
@@ -214,9 +228,13 @@ impl Catalog {
         }
     }
 
-    /// Returns this catalog of PostgreSQL with the contents of a copy of its tables, if the first of
-    /// `schemas` that has tables in the `current` catalog is new and holds such a copy. Tests make one for
-    /// each worker.
+    /// Detects whether the tests work on a copy of this catalog's tables in another PostgreSQL
+    /// schema. Some test runners make such a copy for each worker.
+    ///
+    /// `current` is the catalog as it is now, and `schemas` is the search path. This examines the
+    /// first schema on that path that has tables. If that schema is new, and contains tables or
+    /// sequences with the same names as in this catalog, the result is this catalog, changed to
+    /// read their contents from there. Otherwise it is `None`.
     pub fn copied_to(&self, current: &Catalog, schemas: &[String]) -> Option<Catalog> {
         let has_tables = |catalog: &Catalog, schema: &str| {
             let mut names = catalog.tables.iter().filter_map(|t| t.columns[0].get(3));
@@ -253,7 +271,8 @@ impl Catalog {
             .chain(self.objects_of("SEQUENCE"))
     }
 
-    /// Returns the qualified name from which the contents of a table or sequence are read.
+    /// Returns the qualified name of the table or sequence from which the contents of `name` are
+    /// read. That is `name` itself, unless the tests work on a copy in another schema.
     fn origin<'a>(&'a self, name: &'a str) -> &'a str {
         self.origins.get(name).map_or(name, String::as_str)
     }
@@ -287,11 +306,13 @@ impl Catalog {
         mysql::objects(query, &[])
     }
 
-    /// Reads the current rows of the `wanted` tables. `target` is the dialect of the scripts, which is
-    /// that of the database unless that is SQLite.
+    /// Reads the current rows of the tables that satisfy `wanted`. `target` is the dialect in which
+    /// the returned scripts are written. It can differ from the dialect of the database only if the
+    /// database is SQLite.
     ///
     /// # Errors
-    /// Returns the message of a query that has failed, or names a table with more than a million rows.
+    /// Returns the message of a query that has failed, or names a table with more than a million
+    /// rows.
     pub fn rows(
         &self,
         wanted: &dyn Fn(&CatalogTable) -> bool,
@@ -377,7 +398,8 @@ impl Catalog {
         Ok(rows.chunks(BATCH_ROWS).map(insert).collect())
     }
 
-    /// Returns a text that changes when the rows of a table do, and is faster to get than they are.
+    /// Returns a fingerprint of a table that changes when its rows change. Computing it is faster
+    /// than reading the rows.
     fn version(&self, table: &CatalogTable, query: Query<'_>) -> Result<String, String> {
         let literals = |separator| {
             let literal = |name| format!("quote({})", quote(name, self.dialect));
@@ -394,14 +416,14 @@ impl Catalog {
                 let row = literals(" AS BINARY), CAST(");
                 format!("sum(crc32(concat_ws(',', CAST({row} AS BINARY))))")
             }
-            // It has no hash function.
+            // SQLite has no hash function, so the values are concatenated instead.
             Dialect::Sqlite => format!("group_concat({})", literals(" || ',' || ")),
         };
         let sql = format!("SELECT count(*), {values} FROM {}", self.item(table));
         Ok(query(&sql)?.concat().join(" "))
     }
 
-    /// Returns the `FROM` item of a table.
+    /// Returns the SQL that refers to a table in a `FROM` clause.
     fn item(&self, table: &CatalogTable) -> String {
         match self.dialect {
             Dialect::Postgres => format!("ONLY {}", self.origin(&table.columns[0][3])),
@@ -409,8 +431,12 @@ impl Catalog {
         }
     }
 
-    /// Returns an expression of SQLite whose value is a call that makes PostgreSQL generate the same
-    /// next key for a table, if it has an integer one. The call does nothing without a sequence.
+    /// Helps to copy a table from SQLite to PostgreSQL, so that PostgreSQL generates the same next
+    /// key as SQLite would.
+    ///
+    /// Returns a SQLite expression whose value is the text of a `setval` call for PostgreSQL. That
+    /// call does nothing if the key has no sequence there. Returns `None` unless the table's
+    /// primary key is a single integer column.
     fn set_serial(&self, table: &CatalogTable) -> Option<String> {
         let [key] = Vec::from_iter(table.flagged())[..] else {
             return None;
@@ -441,8 +467,8 @@ impl Catalog {
     }
 }
 
-/// Returns an expression of PostgreSQL whose value is a call that gives the sequence `name` the state
-/// of `origin`.
+/// Returns a PostgreSQL expression whose value is the text of a `setval` call. Running that call
+/// later sets the sequence `name` to the state that the sequence `origin` has now.
 fn set_sequence(name: &str, origin: &str) -> String {
     let start = literal(&format!("setval({}, ", literal(name)));
     format!("(SELECT {start} || last_value || ', ' || is_called || ')' FROM {origin})")

@@ -14,7 +14,8 @@ const ROWS_SHOWN: usize = 5;
 pub(crate) struct TableChange {
     /// The table, without its rows.
     pub(crate) table: Table,
-    /// Each row before and after the change. An inserted row has no old version, and a deleted one no new one.
+    /// Each changed row, as a pair of its old and its new version. The old version is `None` for an
+    /// inserted row, and the new version is `None` for a deleted row.
     pub(crate) rows: Vec<(Option<Row>, Option<Row>)>,
 }
 
@@ -49,7 +50,9 @@ impl TableChange {
         self.rows.iter().any(|(_, new)| new.is_none())
     }
 
-    /// Describes each of its first rows, as in `update job where id = 1: runs = 1, was 0`.
+    /// Returns one line for each of the first few changed rows, such as
+    /// `update job where id = 1: runs = 1, was 0`. If more rows have changed, a last line gives
+    /// their total number.
     pub(super) fn describe(&self) -> Vec<String> {
         let name = &self.table.name;
         let columns = &self.table.columns;

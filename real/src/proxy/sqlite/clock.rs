@@ -7,13 +7,19 @@ use std::ops::Range;
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
-/// Returns a script for each view, which hides it behind a temporary copy that can then be [rewritten](at_time).
-/// SQLite normalizes the first words of a definition to `CREATE VIEW`.
+/// A query that returns one script for each view. The script creates a temporary view with the same
+/// name and definition, which takes precedence over the original. The script can be
+/// [rewritten](at_time) first, so that the view uses the virtual time.
+///
+/// The query relies on the fact that SQLite normalizes the first words of a stored definition to
+/// `CREATE VIEW`.
 pub(super) const TEMPORARY_VIEWS: &str = r#"
     SELECT format('DROP VIEW IF EXISTS temp."%w"; CREATE TEMP %s%s;', name, substr(sql, length('CREATE ')), char(10))
     FROM sqlite_schema WHERE type = 'view'"#;
 
-/// Rewrites a query so that each of its readings of the clock gives a time, in microseconds since the Unix epoch.
+/// Rewrites a query so that every expression that reads the clock, such as `CURRENT_TIMESTAMP` or
+/// `datetime('now')`, returns a fixed time. `micros` is that time, in microseconds since the Unix
+/// epoch.
 pub(super) fn at_time(sql: &str, micros: i64) -> String {
     let now = format!("julianday({} / 1e3, 'unixepoch')", micros / 1_000);
     let statements = Statement::batch(sql, Dialect::Sqlite);
@@ -26,7 +32,8 @@ pub(super) fn at_time(sql: &str, micros: i64) -> String {
     text
 }
 
-/// Returns the ranges of bytes to replace, each with its new text, so that the expression `now` gives the time.
+/// Returns the edits that make a statement use the SQL expression `now` wherever it reads the
+/// clock. Each edit is a range of bytes and its new text.
 fn replacements(statement: &Statement<'_>, now: &str) -> Vec<(Range<usize>, String)> {
     let mut edits = Vec::new();
     let mut replace = |at: usize, text: String| edits.push((statement.bytes(at..at + 1), text));

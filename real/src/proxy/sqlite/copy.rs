@@ -1,7 +1,8 @@
 //! A private copy of a SQLite database, on which Rowlock runs its own SQL.
 //!
-//! Rowlock never opens the file that the programs use. Its locks would disturb them, and its connection would
-//! perform the recoveries and the checkpoints that theirs must perform.
+//! Rowlock never opens a SQLite connection to the file that the programs use. Its locks would
+//! disturb the programs. Its connection would also perform crash recoveries and checkpoints, which
+//! the programs' own connections must perform if the run is to be realistic.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -61,7 +62,8 @@ pub(crate) struct DatabaseCopy {
     path: PathBuf,
     runtime: Handle,
     sandbox: Sandbox,
-    /// It is opened by the first query after each change of the file.
+    /// The connection to the copy. It is closed before the file is replaced or copied, and the next
+    /// query opens it again.
     connection: Option<SqliteConn>,
 }
 
@@ -75,7 +77,8 @@ impl DatabaseCopy {
         }
     }
 
-    /// Returns whether nothing has ever been written to it.
+    /// Returns whether the database file is missing or has a length of zero, which means that
+    /// nothing has been written to it.
     pub(crate) fn is_empty(&self) -> bool {
         !fs::metadata(&self.path).is_ok_and(|file| file.len() > 0)
     }
@@ -87,7 +90,7 @@ impl DatabaseCopy {
         read.is_ok() && version == [2]
     }
 
-    /// Makes it an empty database.
+    /// Replaces this copy with an empty database.
     pub(crate) fn clear(&mut self) -> Result<(), DbError> {
         self.close()?;
         remove_database(&self.path)
@@ -95,13 +98,14 @@ impl DatabaseCopy {
             .map_err(from_io)
     }
 
-    /// Replaces its contents with those of another database, or with nothing if that does not exist.
+    /// Replaces this copy with the database at `from`. If no database exists there, this copy
+    /// becomes empty.
     pub(crate) fn load(&mut self, from: &Path) -> Result<(), DbError> {
         self.close()?;
         copy_database(from, &self.path).map_err(from_io)
     }
 
-    /// Replaces another database with its contents.
+    /// Replaces the database at `to` with the contents of this copy.
     pub(crate) fn save(&mut self, to: &Path) -> Result<(), DbError> {
         self.close()?;
         copy_database(&self.path, to).map_err(from_io)
@@ -130,7 +134,8 @@ impl DatabaseCopy {
         self.close().and(result.map(drop))
     }
 
-    /// Passes a second handle to `work`, on which SQL may also edit the table `sqlite_schema`.
+    /// Calls `work` with a second handle to the same file. That handle has no sandbox, so its SQL
+    /// may also edit the table `sqlite_schema`.
     pub(super) fn without_sandbox(
         &mut self,
         work: impl FnOnce(&mut DatabaseCopy) -> Result<(), DbError>,
@@ -151,7 +156,8 @@ impl DatabaseCopy {
     }
 }
 
-/// Waits until the connection has closed, since that can write to a file which the next run replaces.
+/// Closes the connection, and waits until it is closed. Closing can write to the database file, so
+/// it must finish before the next run replaces that file.
 impl Drop for DatabaseCopy {
     fn drop(&mut self) {
         let _ = self.close();

@@ -1,7 +1,9 @@
 //! Describes the steps of programs on SQLite as the events of a schedule.
 //!
-//! A statement appears in the step in which it ends, or first waits. A program without a stack logger shows no
-//! statements, so its locks are described instead. The committed rows appear in either case.
+//! A statement appears in the step in which it ends, or in which it first waits for a lock.
+//! Statements are known only if the program runs with Rowlock's logger of statements and call
+//! stacks. For any other program, the events describe its locks instead. The committed rows appear
+//! in either case.
 
 use std::sync::Arc;
 
@@ -18,14 +20,17 @@ use super::{FileStep, TableChange};
 use crate::proxy::execution::Execution;
 
 impl FileStep {
-    /// Returns the statements that have ended, each with its result. No result has rows.
+    /// Returns the statements that have ended in this step, each with its result. A result has only
+    /// the command tag and the number of affected rows, because the rows that a query returns are
+    /// not logged.
     pub(crate) fn results(
         &self,
     ) -> impl Iterator<Item = (&SqliteStatement, Result<QueryResult, DbError>)> {
         self.statements.iter().filter_map(|statement| {
             let tag = command_tag(&statement.sql, Dialect::Sqlite);
             let result = statement.end.clone()?.map(|count| match count {
-                // With its tag, the write would be shown as one that has matched no row.
+                // The number of affected rows is unknown. Omit the tag, or the write would be shown
+                // as having matched no row.
                 None if Verb::of_tag(&tag).is_write() => QueryResult::default(),
                 _ => QueryResult {
                     affected: count.unwrap_or(0),
@@ -37,7 +42,9 @@ impl FileStep {
         })
     }
 
-    /// Describes its use of the locks, unless its statements or its changes show that.
+    /// Returns a description of the step in terms of its locks, such as `take the write lock`.
+    /// Returns `None` if the logged statements or the committed rows already show what has
+    /// happened, or if nothing has.
     fn describe_locks(&self) -> Option<&'static str> {
         let accesses = &self.accesses;
         if self.results().next().is_some() || !self.changes.is_empty() {
@@ -76,7 +83,8 @@ impl Execution<'_> {
         let mover = self.file.as_mut().filter(|file| file.mover.0 == process);
         let stop = mover.and_then(|file| file.mover.1.take());
         let actor = self.file_label(process, stop.as_ref().and_then(|stop| stop.connection));
-        // The statements after the commit have taken no lock, like a plain `BEGIN`.
+        // Show the committed rows directly after the statement that has committed them. Any later
+        // statement of the step, such as a plain `BEGIN`, has taken no lock.
         let mut results = Vec::from_iter(step.results());
         let commit = results
             .iter()
@@ -110,7 +118,8 @@ impl Execution<'_> {
         }
         if !step.slept.is_zero() {
             let ms = (step.slept.as_secs_f64() * 1e3).round() as u64;
-            // It has no statement, so that it does not count as work of the program.
+            // The event of the sleep has no statement, so that it is not counted as database work
+            // of the program.
             let (id, number) = self.next_request(process);
             let event = self.record(Choice::Step(id, number), actor, None);
             self.events[event].step = Some(format!("(sleep for {})", duration_text(ms)).into());
@@ -133,7 +142,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Adds the event of a logged statement, or resumes the one that has shown it waiting.
+    /// Adds an event for a logged statement. If an earlier event has already shown the statement
+    /// waiting for a lock, the new event says that it resumes, instead of repeating the statement.
     fn record_statement(
         &mut self,
         process: usize,
@@ -165,7 +175,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Adds the event of a reported line or of a call to a service, which on SQLite is a step of its own.
+    /// Adds an event for a line that a program has reported, or for its call to a service. Does
+    /// nothing unless the database is SQLite, where each of these is a separate step of the
+    /// schedule.
     pub(in crate::proxy) fn record_effect(&mut self, process: usize, action: &ClientAction) {
         if self.file.is_some() {
             let actor = self.file_label(process, None);

@@ -1,23 +1,28 @@
-//! Makes a SQLite database generate other keys than usual, which shows the judge which values are generated.
+//! Makes a SQLite database generate other keys than usual. Comparing such a run with a normal one
+//! shows which values are generated keys.
 //!
-//! An `INTEGER PRIMARY KEY` gets the largest key plus one, so there is no counter to advance. With
-//! `AUTOINCREMENT` it has one, and the same format on disk. That word is therefore added to the stored
-//! definition of each such table. See "SQLite Autoincrement" in the manual.
+//! A plain `INTEGER PRIMARY KEY` gets the largest existing key plus one, so there is no counter to
+//! advance. With `AUTOINCREMENT`, a table has a counter, and its format on disk is the same. This
+//! module therefore adds that keyword to the stored definition of each such table. See "SQLite
+//! Autoincrement" in the manual.
 
 use rowlock_model::sql_text::Statement;
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::copy::DatabaseCopy;
 
-/// Lists the name, the quoted name and the definition of each table whose primary key is its row ID. Any other
-/// primary key has an index.
+/// Lists the name, the quoted name and the definition of each table whose primary key is its row
+/// ID. These tables are recognized by having a primary key without an index, since SQLite creates
+/// an index for any other primary key.
 const TABLES: &str = r#"SELECT name, format('"%w"', name), sql FROM sqlite_schema t
     WHERE CASE WHEN name IN (SELECT name FROM pragma_table_list WHERE type = 'table') THEN
         EXISTS (SELECT 1 FROM pragma_table_info(t.name) WHERE pk)
         AND NOT EXISTS (SELECT 1 FROM pragma_index_list(t.name) WHERE origin = 'pk') END
     AND type = 'table' ORDER BY name"#;
 
-/// SQLite creates the table of the counters, `sqlite_sequence`, together with the first table that needs it.
+/// Creates the table `sqlite_sequence`, which has the `AUTOINCREMENT` counters, and allows edits of
+/// the schema table. SQLite creates `sqlite_sequence` only together with a table that needs it, so
+/// the script creates and drops such a table.
 const PREPARATION: &str = "CREATE TABLE rowlock_counter (id INTEGER PRIMARY KEY AUTOINCREMENT);
     DROP TABLE rowlock_counter; PRAGMA writable_schema = ON";
 

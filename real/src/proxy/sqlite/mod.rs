@@ -1,8 +1,9 @@
-//! Runs programs that use a SQLite file through their own copy of SQLite.
+//! Runs programs that use a SQLite file through their own copy of the SQLite library.
 //!
-//! Such programs send no requests that the proxy could hold. Instead, their supervisors
-//! [stop](rowlock_program::sqlite) them at the locks of the file. A stopped thread takes the place of a held
-//! request, and a [copy](DatabaseCopy) of the file takes the place of the observer's session.
+//! Such programs send no requests that the proxy could hold. Instead, the supervisor that
+//! intercepts their system calls [stops](rowlock_program::sqlite) a thread before it locks the
+//! file. The scheduler resumes a stopped thread in the same way as it releases a held request.
+//! Rowlock runs its own queries on a [copy](DatabaseCopy) of the file.
 
 mod changes;
 mod clock;
@@ -38,25 +39,31 @@ use super::recording::now_micros;
 use crate::error::from_io;
 use crate::halt::{Halt, ProxyError, Retry};
 
-/// The work of one process between two states in which all programs are idle.
+/// Everything that one process has done to a SQLite database in one step of a run. A step lasts
+/// from one moment at which all programs are idle to the next.
 #[derive(Debug, Default)]
 pub(crate) struct FileStep {
     pub(crate) process: usize,
     pub(crate) accesses: Accesses,
     /// How long the process has slept.
     pub(crate) slept: Duration,
-    /// The statements that have ended, and those in progress. Only a stack logger shows any.
+    /// The statements that have ended in this step, and those still in progress. The list is empty
+    /// unless the program runs with Rowlock's logger of statements and call stacks.
     pub(crate) statements: Vec<SqliteStatement>,
-    /// The changes that it has committed.
+    /// The changes to rows that the process has committed in this step.
     pub(crate) changes: Vec<TableChange>,
-    /// The tables that it may have used, if it consists of whole transactions that have left the schema alone.
+    /// The tables that the process may have read or written in this step. They are known only if
+    /// the step consists of whole transactions that have not changed the schema. Otherwise this is
+    /// `None`.
     pub(crate) tables: Option<BTreeSet<Arc<str>>>,
     /// Whether the process holds the write lock afterward.
     pub(crate) is_writing: bool,
 }
 
 impl FileStep {
-    /// Returns the error of a statement that has not got its lock, unless one of `statements` shows it.
+    /// Returns the error `database is locked` if the process was denied a lock in this step.
+    /// Returns `None` if it was not, or if one of the logged `statements` already has an error that
+    /// shows the failure.
     pub(crate) fn unlogged_refusal(&self) -> Option<DbError> {
         let code = match self.accesses.refusal? {
             Refusal::Busy => 5,
@@ -75,21 +82,29 @@ impl FileStep {
 pub(crate) struct FileRun<'a> {
     pub(super) dbms: &'a Sqlite,
     pub(crate) scheduled: ScheduledFile,
-    /// The committed contents.
+    /// A private copy of the database file with its committed contents. Rowlock runs its own
+    /// queries on it.
     copy: DatabaseCopy,
-    /// The path by which this process reaches the programs' file, once that has been put in place.
+    /// The path by which Rowlock accesses the database file that the programs use. It is `None`
+    /// until that file has been created for this run.
     installed: Option<PathBuf>,
-    /// The descriptor with which that path begins, if the file is in a private view, and that view.
+    /// If the database file is in the programs' private view of the file system, this is the open
+    /// directory of the file, and that view. Both must stay alive, because the path in `installed`
+    /// goes through the directory's descriptor in `/proc/self/fd`.
     directory: Option<(File, Files)>,
     /// The tables of `copy`, once they have been read.
     tables: Option<Vec<Table>>,
     /// The schema of `copy`, once it has been read.
     schema: Option<Schema>,
-    /// The process that has moved last, and its stop if it had one.
+    /// The index of the process that the scheduler has advanced last, to which the next accesses to
+    /// the file are attributed. If a stopped thread was resumed, the second field is the place at
+    /// which it had stopped.
     mover: (usize, Option<Stop>),
-    /// The thread on which each connection has first proceeded, in that order.
+    /// The SQLite connections in the order in which they were first resumed, each with the thread
+    /// that was using it then.
     pub(crate) connections: Vec<(ConnectionName, usize)>,
-    /// The statements whose event shows a wait, by their process and their ID.
+    /// The statements for which an event has recorded that they wait for a lock. Each entry is the
+    /// index of the process and the ID of the statement.
     waiting: Vec<(usize, u64)>,
     /// The call stack of each event that has one.
     pub(super) stacks: BTreeMap<usize, CallStack>,
@@ -98,7 +113,8 @@ pub(crate) struct FileRun<'a> {
 impl<'a> FileRun<'a> {
     /// Starts from the initial state of the database.
     pub(super) fn new(dbms: &'a Sqlite, rules: StopRules) -> Result<FileRun<'a>, Halt> {
-        // From a whole millisecond, the readings of a clock are rounded in the same way in every run.
+        // Start the virtual clock at a whole millisecond, so that its readings are rounded in the
+        // same way in every run.
         let start = Duration::from_millis(now_micros().unsigned_abs().div_ceil(1_000));
         Ok(FileRun {
             dbms,
@@ -115,7 +131,9 @@ impl<'a> FileRun<'a> {
         })
     }
 
-    /// Gives a program the database. The first call puts the initial state into the `files` of the run.
+    /// Configures a program to use this run's SQLite file, with its locks under the control of the
+    /// scheduler. The first call also creates that file from the initial state, in the run's
+    /// private view of the file system, `files`.
     pub(super) fn attach(
         &mut self,
         program: Program,
@@ -125,7 +143,8 @@ impl<'a> FileRun<'a> {
         if self.installed.is_none() {
             self.dbms.reset_directory()?;
             let path = self.reach(&program, files)?;
-            // A program that names a file itself may create its tables only if that does not exist.
+            // A program that chooses the path itself may create its tables only when the file does
+            // not exist. So an empty initial state must be a missing file, and not an empty one.
             if self.dbms.has_adopted_path() && self.copy.is_empty() {
                 remove_database(&path).map_err(from_io).map_err(unusable)?;
             } else {
@@ -136,7 +155,9 @@ impl<'a> FileRun<'a> {
         Ok(program.on_sqlite(self.scheduled.clone(), process))
     }
 
-    /// Returns the path by which this process reaches the file that a program is going to see.
+    /// Returns the path by which Rowlock can access the database file that `program` will see. If
+    /// the program opens a path of its own choosing, that is the private copy in the view `files`,
+    /// and not the user's real file.
     fn reach(&mut self, program: &Program, files: &Files) -> Result<PathBuf, Halt> {
         let path = &self.scheduled.path;
         let (Some(parent), Some(name), true) = (
@@ -165,7 +186,8 @@ impl<'a> FileRun<'a> {
         self.copy.query(sql, &[])
     }
 
-    /// Runs a query on the committed rows, at the time of the programs.
+    /// Runs a query on the committed rows. Expressions such as `CURRENT_TIMESTAMP` return the
+    /// virtual time that the programs see, and not the real time.
     pub(super) fn query_at_virtual_time(
         &mut self,
         sql: &str,
@@ -186,7 +208,9 @@ impl<'a> FileRun<'a> {
         self.scheduled.scheduler().time().as_micros() as i64
     }
 
-    /// See [`Dbms::skip_keys`](super::dbms::Dbms::skip_keys). No program may have started.
+    /// Makes the database generate other keys than usual, which shows which values in the tables
+    /// are generated. It must be called before any program starts. See
+    /// [`Dbms::skip_keys`](super::dbms::Dbms::skip_keys).
     pub(super) fn skip_keys(&mut self) -> Result<(), Halt> {
         keys::skip_keys(&mut self.copy).map_err(unusable)
     }
@@ -198,8 +222,13 @@ impl<'a> FileRun<'a> {
             .try_for_each(|path| self.dbms.save_setup(path))
     }
 
-    /// Fails with [`Retry::ChangedFile`] if the programs of a run that has stopped need another file: one at a
-    /// path of their own, or, if the run `is_serial`, one that is already in WAL mode.
+    /// Checks, after a run has stopped, whether the database file was prepared in the way that the
+    /// programs need. If not, this adjusts the initial state and fails with [`Retry::ChangedFile`],
+    /// so that the runs are repeated.
+    ///
+    /// There are two such cases. The programs may have opened a file at another path than the one
+    /// that Rowlock offered. Or they may have switched the file to WAL mode, which is checked only
+    /// if `is_serial` says that they ran one after another.
     pub(crate) fn check_file(&self, is_serial: bool) -> Result<(), Halt> {
         let file_use = self.scheduled.scheduler().file_use.clone();
         let has_changed = match Vec::from_iter(file_use.other_databases).as_slice() {
@@ -214,7 +243,8 @@ impl<'a> FileRun<'a> {
     }
 }
 
-/// Explains why a search proves nothing, if some transactions of its programs have not been scheduled.
+/// Returns the reason why a search without a violation must be reported as incomplete, if Rowlock
+/// could not control the order of some transactions on SQLite.
 fn doubt(file_use: &FileUse) -> Option<String> {
     if file_use.has_unknown_locking {
         let reason = "the program does not lock its SQLite file in the standard way, so its transactions cannot be scheduled";
@@ -234,7 +264,8 @@ impl Execution<'_> {
         driver.map_or(Vec::new(), |driver| driver.program.stops())
     }
 
-    /// Resumes a [stopped](Self::stops) thread of a process, and waits until everything is idle.
+    /// Resumes the thread with index `position` among the [stopped](Self::stops) threads of a
+    /// process, and waits until all programs are idle again.
     pub(crate) fn proceed(&mut self, process: usize, position: usize) -> Result<(), Halt> {
         let (Some(stop), Some(file)) = (
             self.stops(process).into_iter().nth(position),
@@ -251,7 +282,8 @@ impl Execution<'_> {
         self.settle()
     }
 
-    /// Puts the clocks of all programs forward.
+    /// Advances the virtual clocks of all programs on SQLite by `duration`, and records that as an
+    /// event.
     pub(crate) fn delay(&mut self, duration: Duration) {
         if let Some(file) = &self.file {
             file.scheduled.scheduler().delay(duration);
@@ -263,7 +295,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Makes the next [`FileStep`] one of this process, although none of its threads has proceeded.
+    /// Attributes the next accesses to the SQLite file (the next [`FileStep`]) to `process`. This
+    /// is needed when the process acts without a stopped thread being resumed, as when it gets an
+    /// HTTP request or crashes.
     pub(super) fn attribute_file_step(&mut self, process: usize) {
         self.file
             .iter_mut()
@@ -315,7 +349,9 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Adds the changes and the tables to a step.
+    /// Fills in `step.tables` with the tables that a process may have used in the step, and
+    /// `step.changes` with the rows that it has committed. The changes are found by comparing
+    /// copies of the SQLite file from before and after the step.
     fn compare_copies(&mut self, step: &mut FileStep) -> Result<(), Halt> {
         let known = self.file.as_mut().and_then(|file| file.schema.take());
         let mut schema = known.map_or_else(|| Schema::read(self), Ok)?;

@@ -11,7 +11,8 @@ use rowlock_model::Row;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 
-/// The contents of a database that a connection can learn without using a table.
+/// The parts of a SQLite database that a connection can read without accessing any table: the
+/// schema table and the file header.
 #[derive(Debug, PartialEq)]
 pub(super) struct Schema {
     /// The root page of each B-tree, with the name of the table to which the tree belongs.

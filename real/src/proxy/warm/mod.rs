@@ -1,9 +1,12 @@
-//! Keeps HTTP servers running from one run to the next, with their connections.
+//! Keeps the application's HTTP servers running from one run to the next, with their database
+//! connections, because starting a server is slow. Such a server is called *warm*.
 //!
-//! A run borrows a *pair* of instances, and returns each that is idle when the run ends. The next run
-//! starts another in place of one that is missing. Rows and files are reset, but memory is not:
-//! [`search`](crate::search) has to notice if that matters. Their timers are
-//! [virtual](rowlock_program::Program::with_virtual_timers), so the statements of a run are those of its requests.
+//! A run borrows a *pair* of instances, one for each of its two processes. When it ends, it returns
+//! each instance that is idle. If an instance is missing, the next run starts a new one. Rows and
+//! files are reset between runs, but the memory of an instance is not, so [`search`](crate::search)
+//! has to detect whether that affects the results. The timers of the instances are
+//! [virtual](rowlock_program::Program::with_virtual_timers), so a run has only the statements that
+//! its HTTP requests cause, and none of background tasks.
 
 mod session;
 
@@ -22,57 +25,69 @@ use super::connection::Connection;
 use super::execution::{Execution, Observation, Startup};
 use super::process::Phase;
 
-/// The servers that are kept for one database.
+/// The instances of the application's HTTP server that are kept running between the runs on one
+/// database.
 #[derive(Debug, Default)]
 pub(crate) struct WarmServers {
-    /// The pair without a stack logger, and the pair with one.
+    /// Two pairs of server instances. The pair at index 0 serves normal runs, and the pair at index
+    /// 1 serves the runs that log call stacks.
     pairs: [Pair; 2],
     sequences: PooledSequences,
 }
 
-/// The sequences from which a server takes blocks of keys, as Hibernate does. If one were rewound, both
-/// instances could get the same block.
+/// The known values of the sequences whose increment exceeds 1. An ORM such as Hibernate reserves a
+/// block of keys from such a sequence, and keeps it in memory. If the reset between runs rewound
+/// the sequence, two running instances could reserve the same block.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum PooledSequences {
     #[default]
     Unknown,
     Absent,
-    /// A JSON object with the highest value of each.
+    /// A JSON object that maps the OID of each such sequence to the highest value that it has
+    /// reached.
     At(String),
 }
 
-/// Two instances of a server that see the same files.
+/// Two instances of the application's HTTP server, one for each of the two requests of a race. They
+/// share one private view of the file system.
 #[derive(Debug, Default)]
 pub(crate) struct Pair {
     pub(crate) seats: [Seat; 2],
     files: Files,
 }
 
-/// An instance, unless it has yet to start or a run has it, with its connections and logins.
+/// A slot for one instance of the application's HTTP server, in which the instance is kept between
+/// runs with its database connections and its login state. The slot has no instance before one has
+/// started, and while a run is using it.
 #[derive(Debug, Default)]
 pub(crate) struct Seat {
     instance: Option<Instance>,
     connections: Vec<Connection>,
-    /// The isolation level and the fix with which its sessions were last used.
+    /// The isolation level that the instance's sessions had in their last run.
     isolation: Option<Isolation>,
+    /// The candidate fix that was applied to the instance's statements in its last run, if any.
     rewriter: Option<Arc<dyn Rewriter>>,
-    /// The number of unscheduled services that it has used while it started.
+    /// The number of services outside Rowlock's control that the instance has used during its
+    /// startup. If it uses another one later, it is not kept for the next run.
     services: usize,
     pub(crate) logins: Logins,
-    /// Whether it has handled a request that may have used up an allowance, or filled a cache.
+    /// Whether the instance has handled a request that may have changed its memory, for example by
+    /// counting toward a rate limit or by filling a cache.
     pub(crate) has_served: bool,
 }
 
-/// The requests that an instance has got in order to log in, and the credentials in its responses.
+/// The login state of one instance of the application's HTTP server: the recorded login requests
+/// that Rowlock has sent to it, and the credentials, such as session cookies, that it has returned.
 #[derive(Default)]
 pub(crate) struct Logins {
-    /// The numbers of those requests in the recording.
+    /// The numbers, in the recording, of the login requests that have been sent to this instance.
     pub(crate) sent: BTreeSet<usize>,
-    /// The value that takes the place of each recorded credential.
+    /// Maps each credential in the recording, such as a session cookie, to the credential that this
+    /// instance has issued in its place.
     pub(crate) replacements: BTreeMap<String, String>,
 }
 
-/// Omits the credentials.
+/// Prints none of the fields, so that credentials do not appear in debug output.
 impl std::fmt::Debug for Logins {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Logins").finish_non_exhaustive()
@@ -80,7 +95,8 @@ impl std::fmt::Debug for Logins {
 }
 
 impl Logins {
-    /// Returns a recorded request with the credentials of this instance.
+    /// Returns a copy of a recorded request in which each recorded credential is replaced with the
+    /// one that this server instance has issued.
     fn apply(&self, request: &Request) -> Request {
         let mut request = request.clone();
         let headers = request.headers.iter_mut().map(|(_, value)| value);
@@ -94,12 +110,14 @@ impl Logins {
 }
 
 impl Pair {
-    /// Returns whether any of its instances is running.
+    /// Returns whether at least one of the two slots contains a server instance.
     pub(crate) fn is_running(&self) -> bool {
         self.seats.iter().any(|seat| seat.instance.is_some())
     }
 
-    /// Undoes the changes to its files, and empties the seats whose instances are gone.
+    /// Prepares the two server instances for the next run. This clears the slot of an instance that
+    /// has exited, and undoes the changes that the last run has made to the files. If they cannot
+    /// be undone, both instances are discarded.
     pub(crate) fn reset(&mut self) {
         for seat in &mut self.seats {
             if !seat.instance.as_mut().is_some_and(Instance::is_running) {
@@ -113,22 +131,26 @@ impl Pair {
 }
 
 impl WarmServers {
-    /// Returns the pair for the runs that have a stack logger, or for the others.
+    /// Returns the pair of server instances that logs call stacks if `logs_stacks` is true, and
+    /// otherwise the normal pair.
     pub(crate) fn pair(&mut self, logs_stacks: bool) -> &mut Pair {
         &mut self.pairs[usize::from(logs_stacks)]
     }
 
-    /// Returns every seat.
+    /// Returns the slots of all server instances, in both pairs.
     pub(crate) fn seats(&mut self) -> impl Iterator<Item = &mut Seat> {
         self.pairs.iter_mut().flat_map(|pair| &mut pair.seats)
     }
 
-    /// Returns whether generated keys differ between two runs of the same order.
+    /// Returns whether the database has sequences from which the running servers reserve blocks of
+    /// keys. These are not rewound between runs, so generated keys differ even between two runs
+    /// with the same order of statements.
     pub(crate) fn has_pooled_sequences(&self) -> bool {
         matches!(self.sequences, PooledSequences::At(_))
     }
 
-    /// Takes all sessions out of a database that is about to be replaced.
+    /// Detaches the sessions of all kept server instances from the database, which is about to be
+    /// replaced. An instance whose sessions cannot be detached is discarded.
     pub(super) fn detach_sessions(&mut self) {
         for seat in self.seats() {
             let mut connections = seat.connections.iter_mut();
@@ -140,18 +162,22 @@ impl WarmServers {
 }
 
 impl Execution<'_> {
-    /// Returns whether its processes are servers that outlive it.
+    /// Returns whether the processes of this run are HTTP servers that are kept running for later
+    /// runs.
     pub(crate) fn keeps_servers(&self) -> bool {
         matches!(self.policy.startup, Startup::Kept { .. })
     }
 
-    /// Returns the index of the seat that a process has in its pair.
+    /// Returns which of the two kept server instances, 0 or 1, a process uses. Normally that is the
+    /// index of the process, but a run can exchange the two instances.
     fn seat_of(&self, process: usize) -> usize {
         let is_exchanged = self.policy.startup == Startup::Kept { is_exchanged: true };
         process ^ usize::from(is_exchanged)
     }
 
-    /// Gives the processes, which have not been started, the instances of the pair.
+    /// Gives each process of the run a server instance that an earlier run has left running, if
+    /// there is one, together with its database connections. The processes must not have been
+    /// started yet.
     pub(super) fn borrow_servers(&mut self, case: &Case) -> Result<(), Halt> {
         self.advance_pooled_sequences();
         let database = self.database;
@@ -187,7 +213,9 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Prepares for the requests, once the servers have started and are idle.
+    /// Records the state of the kept HTTP servers after they have started and become idle, before
+    /// they get their requests. For a newly started instance, the services that it has used and the
+    /// files that it has written so far count as part of its startup.
     pub(crate) fn begin_warm_run(&mut self) {
         self.advance_pooled_sequences();
         let mut servers = self.database.servers.borrow_mut();
@@ -199,13 +227,16 @@ impl Execution<'_> {
                 has_started = true;
             }
         }
-        // A server may need the files that it has written while it started.
+        // Later resets must keep the files that a server has written during its startup, since it
+        // may need them.
         if has_started {
             pair.files.checkpoint();
         }
     }
 
-    /// Takes the sequences that [`PooledSequences`] describes to the highest values that they have had.
+    /// Advances each sequence whose increment exceeds 1 to the highest value that it has reached in
+    /// any run, and remembers the resulting values. This keeps running servers from reserving the
+    /// same block of keys twice; see [`PooledSequences`].
     pub(crate) fn advance_pooled_sequences(&mut self) {
         let sql = self.database.dbms.info().advance_sequences;
         let Some(sql) = sql.filter(|_| self.keeps_servers()) else {
@@ -226,8 +257,10 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends the part of a server that has responded, and leaves it running. Returns false if it has to be
-    /// stopped instead, because only that releases its locks.
+    /// Marks the process of an HTTP server that has responded as ended, but leaves the server
+    /// running for later runs. Returns false, without marking it, if one of its sessions still
+    /// holds a lock or a transaction. The caller must then stop the server, because only that
+    /// releases them.
     pub(super) fn dismiss_server(&mut self, process: usize) -> Result<bool, Halt> {
         for at in self.connections_of(process) {
             let connection = &self.connections[at];
@@ -245,7 +278,9 @@ impl Execution<'_> {
         Ok(true)
     }
 
-    /// Returns the servers to the pair, unless the run has left something in them that would affect the next.
+    /// Stores the HTTP servers of this run, with their connections, for reuse by the next run. A
+    /// server is not kept if this run has left it in a state that would affect the next one, such
+    /// as with an open transaction.
     pub(super) fn return_servers(&mut self) {
         self.advance_pooled_sequences();
         let database = self.database;
@@ -259,7 +294,9 @@ impl Execution<'_> {
             let is_idle = state.is_some_and(|state| state.is_unoccupied())
                 && !self.has_outstanding(process)
                 && open.iter().all(|at| self.connections[*at].is_idle());
-            // Its denials and the services that it has used would count in every later run.
+            // An instance keeps its lists of denied operations and of the services that it has
+            // used. New entries would be blamed on every later run, so such an instance is not
+            // reused.
             let is_reusable = |instance: &mut Instance| {
                 is_idle
                     && instance.is_running()
@@ -276,10 +313,13 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the number of a connection, assigning it if necessary.
+    /// Returns the number that identifies a connection within its process, assigning it if
+    /// necessary.
     ///
-    /// A pool hands out other connections in each run. So a connection gets a number whenever it begins a
-    /// transaction, which is the lowest that no other transaction of its process has.
+    /// A connection pool hands out different connections in each run, so the order in which they
+    /// were opened does not identify them. Instead, a connection gets a new number whenever it
+    /// begins a transaction. That is the lowest number that no other active connection of its
+    /// process has.
     pub(super) fn assign_number(&mut self, at: usize) -> usize {
         let others = self.connections_of(self.connections[at].process);
         let others = others.map(|other| &self.connections[other]);
@@ -290,7 +330,9 @@ impl Execution<'_> {
             .get_or_insert(free.unwrap_or_default())
     }
 
-    /// Numbers the connections that wait for the scheduler, in an order that does not depend on the pool.
+    /// Assigns a number to each connection that has a request or a transaction, and no number yet.
+    /// They are numbered in the order of the SQL text of their held requests, so that the numbers
+    /// do not depend on which connections a pool has handed out.
     pub(super) fn assign_numbers(&mut self) {
         let connections = &self.connections;
         let all = 0..connections.len();
@@ -310,7 +352,9 @@ impl Execution<'_> {
             .or_else(|| indexes.position(|other| other == at))
     }
 
-    /// Returns the connection that has a move, and this [position](Self::position_of).
+    /// Returns the index of the connection of `process` that has this [position](Self::position_of)
+    /// among the process's connections. Only connections with a pending request, an open
+    /// transaction or a pending close are considered.
     pub(crate) fn connection_at(&self, process: usize, position: usize) -> Option<usize> {
         self.connections_of(process)
             .find(|at| self.connections[*at].is_active() && self.position_of(*at) == Some(position))
@@ -318,14 +362,16 @@ impl Execution<'_> {
 }
 
 impl Connection {
-    /// Returns whether it has a request or a transaction that is part of the run.
+    /// Returns whether the connection has a held or running request, has an open transaction, or is
+    /// waiting to be closed.
     fn is_active(&self) -> bool {
         let has_request = self.held.is_some() || self.running.is_some();
         let has_transaction = self.backend.is_some() && !self.is_idle();
         has_request || has_transaction || self.awaits_close
     }
 
-    /// Forgets its part in the last run.
+    /// Prepares a connection that was kept from an earlier run for a new run. It assigns the
+    /// connection to `process`, and clears the state that belonged to the earlier run.
     pub(crate) fn begin_run(&mut self, process: usize) {
         self.process = process;
         self.label = None;

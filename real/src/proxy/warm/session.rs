@@ -1,5 +1,7 @@
-//! Adapts the session of a kept connection to a new copy of the database, and to the fix that is being
-//! tried. Its client notices neither: many a pool would crash if an idle connection were closed.
+//! Adapts the database session of an HTTP server that keeps running between runs. The next run may
+//! use a new copy of the database, another isolation level, or another candidate fix. The client's
+//! connection to the proxy stays open throughout, because many connection pools would crash if an
+//! idle connection were closed.
 
 use std::time::Duration;
 
@@ -14,8 +16,10 @@ use crate::proxy::settings::Settings;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Generates the statements that give a new session the state of this one. A setting that no extension
-/// has declared is not listed (PostgreSQL manual, "pg_settings").
+/// A query that returns the statements which give a new session the state of the current one: its
+/// settings, its role, its `LISTEN` channels and its `PREPARE` statements. Custom settings that no
+/// extension has declared are missed, because `pg_settings` does not list them (PostgreSQL manual,
+/// "pg_settings").
 const POSTGRES_STATE: &str = "
 SELECT format('SELECT set_config(%L, %L, false)', name, current_setting(name)) FROM pg_settings
 WHERE source = 'session'
@@ -26,11 +30,13 @@ UNION ALL SELECT statement FROM pg_prepared_statements WHERE from_sql";
 
 const POSTGRES_PREPARED: &str = "SELECT name FROM pg_prepared_statements WHERE NOT from_sql";
 
-/// A session of MySQL only has to leave its database, and to return to it.
+/// A query that returns the `USE` statement for the session's current database. A MySQL session can
+/// stay open while its database is replaced, so this is the only state to restore.
 const MYSQL_STATE: &str =
     "SELECT CAST(CONCAT('USE `', REPLACE(DATABASE(), '`', '``'), '`') AS CHAR)";
 
-/// The state that resuming a session restores.
+/// The state of a database session that is saved while its database is replaced between runs, and
+/// is restored afterward.
 #[derive(Debug, Default)]
 pub(crate) struct SessionState {
     statements: Vec<String>,
@@ -43,13 +49,16 @@ fn column(backend: &mut DbSession, sql: &str) -> Result<Vec<String>, DbError> {
     Ok(rows.iter().map(|row| row[0].to_string()).collect())
 }
 
-/// Returns the text that the server gets for a statement of a program, if a fix changes it.
+/// Returns the text that the server gets in place of `sql` when the candidate fix `rewriter` is
+/// applied. Returns `None` if there is no fix, or if it does not change this statement.
 fn rewritten(rewriter: Option<&dyn Rewriter>, sql: &str) -> Option<String> {
     rewriter?.rewrite(None, sql, &[])?.sql
 }
 
 impl Connection {
-    /// Takes its session out of the database. That of PostgreSQL has to end for this.
+    /// Saves the state of the session, and detaches the session from its database, so that the
+    /// database can be dropped. A MySQL session only switches to another database, but a PostgreSQL
+    /// session has to be closed. Fails if a transaction is open.
     pub(super) fn detach(&mut self) -> Result<(), DbError> {
         let is_idle = self.is_idle();
         let Some(backend) = self.backend.as_mut().filter(|_| self.detached.is_none()) else {
@@ -74,7 +83,10 @@ impl Connection {
 }
 
 impl Execution<'_> {
-    /// Makes a kept connection fit for this run. In its last one, it had this isolation level and fix.
+    /// Prepares the session of a connection that was kept from an earlier run for this run. It
+    /// reattaches the session if that was detached from the database, and applies this run's
+    /// isolation level and candidate fix. `last_isolation` and `last_rewriter` are the level and
+    /// the fix of the connection's previous run.
     pub(super) fn resume_session(
         &mut self,
         at: usize,
