@@ -188,7 +188,10 @@ impl DbSession {
                 }
                 (Some(12), Some(exchange)) => exchange.finish(reader.0).map_err(from_io)?,
                 (Some(method), _) => {
-                    let text = format!("authentication method {method} is not supported");
+                    let text = format!(
+                        "the server asks for authentication method {method}, which Rowlock does \
+                         not support; allow scram-sha-256, md5, password or trust in pg_hba.conf"
+                    );
                     return Err(DbError::postgres("28000", text));
                 }
             }

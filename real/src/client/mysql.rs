@@ -173,7 +173,10 @@ fn start_exchange(
         plugin,
         AuthPlugin::MysqlNativePassword | AuthPlugin::CachingSha2Password
     ) {
-        return Err(login_failed("the account's plugin is not supported"));
+        return Err(login_failed(
+            "Rowlock does not support the account's authentication plugin; use an account with \
+             caching_sha2_password or mysql_native_password",
+        ));
     }
     credentials.nonce = nonce[..nonce.len().min(NONCE_BYTES)].to_vec();
     let mut exchange = AuthProc::init(plugin).map_err(login_failed)?;

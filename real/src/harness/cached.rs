@@ -94,7 +94,9 @@ impl LiveHarness {
                 .block_on(cache_in_session(&mut slot.session, &self.plans.cached))
             {
                 Err(error) if error.class != ErrorClass::ConnectionLost => {
-                    return Err(with_context("cannot cache a statement")(error));
+                    return Err(with_context("cannot make the server cache a query plan")(
+                        error,
+                    ));
                 }
                 _ => {}
             }

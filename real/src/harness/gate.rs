@@ -230,7 +230,9 @@ impl Gates {
 
     async fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, HarnessError> {
         let result = self.keeper.execute(sql, args).await;
-        result.map_err(with_context("the session that holds the gates failed"))
+        result.map_err(with_context(
+            "Rowlock's own session for pausing statements failed",
+        ))
     }
 
     /// Takes, releases or examines the advisory lock that pauses a session, as `function` selects.

@@ -440,7 +440,8 @@ impl LiveHarness {
             if let Some(session) = running.first().filter(|_| Instant::now() > deadline) {
                 let label = &self.sessions[usize::from(session.0)].label;
                 return Err(harness_error(format!(
-                    "session `{label}` has run for {} s and is neither done nor blocked",
+                    "a statement of session `{label}` ran for {} s without finishing or waiting \
+                     for a lock; make it faster, for example by starting from fewer rows",
                     RUN_TIMEOUT.as_secs()
                 )));
             }
@@ -553,7 +554,8 @@ fn wait_for_clock(by: Duration) -> Result<(), HarnessError> {
     const LONGEST: Duration = Duration::from_hours(1);
     if by > LONGEST {
         return Err(HarnessError::new(format!(
-            "the schedule advances the clock by {} s, and a replay waits at most an hour",
+            "the schedule advances the clock by {} s, but a replay on a real server waits in real \
+             time, and for at most an hour; use shorter leases, sleeps or timeouts",
             by.as_secs()
         )));
     }
@@ -601,7 +603,8 @@ impl Harness for LiveHarness {
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError> {
         let index = self.sessions.len();
-        let number = u8::try_from(index).map_err(|_| harness_error("too many sessions"))?;
+        let number = u8::try_from(index)
+            .map_err(|_| harness_error("a replay cannot open more than 256 database sessions"))?;
         let id = SessionId(number);
         let connected = on!(&mut self.server, server => {
             self.runtime.block_on(server.connect(id, label, isolation))
@@ -684,7 +687,8 @@ impl Harness for LiveHarness {
         let mut completions = Vec::new();
         if !self.collect_responses(time, &mut completions) {
             return Err(harness_error(format!(
-                "no deadlock was detected within {} s to abort the statement of `{label}`",
+                "the schedule expects a deadlock to abort the statement of `{label}`, but the \
+                 server detected none within {} s",
                 time.as_secs()
             )));
         }

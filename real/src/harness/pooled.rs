@@ -165,7 +165,9 @@ impl PoolController {
     ) -> Result<i64, HarnessError> {
         let slot = &mut self.connections[usize::from(slot)];
         let released = run_script(&mut slot.holder, &format!("ROLLBACK; {prepare}")).await;
-        released.map_err(with_context("a keeper lost its server connection"))?;
+        released.map_err(with_context(
+            "cannot hand one of PgBouncer's server connections to a session",
+        ))?;
         slot.unused = false;
         slot.user = Some(session);
         Ok(slot.backend)
@@ -257,7 +259,7 @@ async fn run_script(holder: &mut LiveSession, script: &str) -> Result<QueryResul
 /// Begins a transaction on one of Rowlock's own clients of the pooler, so that it occupies a free
 /// server connection. Returns the process ID of that connection's backend.
 async fn occupy_connection(holder: &mut LiveSession) -> Result<i64, HarnessError> {
-    let context = "a keeper cannot acquire a server connection";
+    let context = "Rowlock cannot reserve one of PgBouncer's server connections";
     // The isolation level and the timeout that a session has left on the connection must not apply.
     let script = "BEGIN ISOLATION LEVEL READ COMMITTED; \
                   SET LOCAL idle_in_transaction_session_timeout = 0; SELECT pg_backend_pid()";

@@ -75,7 +75,7 @@ impl PostgresHarness {
             .admin_target("postgres")
             .connect()
             .await
-            .map_err(with_context("cannot connect to the throwaway server"))?;
+            .map_err(with_context("cannot connect to the temporary server"))?;
         let version = admin.version();
         Ok(PostgresHarness {
             suspended: SuspendedBackends::default(),
@@ -408,7 +408,7 @@ impl PostgresHarness {
     pub(super) fn set_pool_size(&mut self, size: u8) -> Result<(), HarnessError> {
         if size > 0 && !matches!(self.ownership, Ownership::Server { .. }) {
             return Err(harness_error(
-                "a pooler requires a throwaway server (`--on postgres`)",
+                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`",
             ));
         }
         self.pool_size = size;
@@ -436,7 +436,7 @@ impl PostgresHarness {
     async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), HarnessError> {
         let Ownership::Server { server, .. } = &self.ownership else {
             return Err(harness_error(
-                "a pooler requires a throwaway server (`--on postgres`)",
+                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`",
             ));
         };
         let mut prepare = if self.selects_victims() {
@@ -514,7 +514,7 @@ impl PostgresHarness {
                 Ok(())
             } else {
                 Err(HarnessError::cannot_force(
-                    "deadlock victims cannot be planned behind a pooler",
+                    "behind a pooler, Rowlock cannot choose which session a deadlock aborts",
                 ))
             };
         }
@@ -524,7 +524,8 @@ impl PostgresHarness {
                 Ok(())
             } else {
                 Err(HarnessError::cannot_force(
-                    "planning deadlock victims requires a superuser (to set deadlock_timeout)",
+                    "Rowlock must connect as a superuser to choose which session a deadlock \
+                     aborts, because it sets deadlock_timeout",
                 ))
             };
         }
@@ -687,9 +688,9 @@ impl PostgresHarness {
         sql: &str,
     ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         match self.observer()?.execute(sql, &[]).await {
-            Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(with_context("the observer session was lost")(error))
-            }
+            Err(error) if error.class == ErrorClass::ConnectionLost => Err(with_context(
+                "Rowlock's own connection to the server was lost",
+            )(error)),
             result => Ok(result),
         }
     }

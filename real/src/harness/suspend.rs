@@ -21,7 +21,9 @@ impl SuspendedBackends {
         for backend in backends {
             if !self.contains(*backend) {
                 signal(*backend, Signal::STOP).map_err(|error| {
-                    harness_error(format!("cannot suspend backend {backend}: {error}"))
+                    harness_error(format!(
+                        "cannot suspend the PostgreSQL process {backend}: {error}"
+                    ))
                 })?;
                 self.0.push(*backend);
             }

@@ -185,7 +185,9 @@ impl TableGate {
             let _ = request.await;
         }
         let ended = self.locker.batch_execute("ROLLBACK").await;
-        ended.map_err(with_context("cannot release a table"))?;
+        ended.map_err(with_context(
+            "cannot release the table lock that paused a statement",
+        ))?;
         Ok(true)
     }
 

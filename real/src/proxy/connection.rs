@@ -326,9 +326,9 @@ impl Connection {
             message::last_result(&messages, sql)
         };
         match runtime.block_on(cached::cache(execute, statements)) {
-            Err(error) if error.class != ErrorClass::ConnectionLost => {
-                Err(Halt::server("cannot cache a statement")(error))
-            }
+            Err(error) if error.class != ErrorClass::ConnectionLost => Err(Halt::server(
+                "cannot make the server cache a query plan",
+            )(error)),
             _ => Ok(()),
         }
     }

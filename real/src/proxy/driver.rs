@@ -739,7 +739,8 @@ impl ProgramDriver {
                 instance.pass_time(next_timeout);
             } else if start.elapsed() > BUSY_TIMEOUT + *patience {
                 return Err(Halt::Limit(format!(
-                    "{} ran for {} s without waiting for the server",
+                    "{} was busy for {} s without waiting for the database; check whether it is in \
+                     an endless loop",
                     self.label,
                     BUSY_TIMEOUT.as_secs()
                 )));

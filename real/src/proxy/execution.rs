@@ -647,11 +647,16 @@ impl<'a> Execution<'a> {
                 return Ok(());
             }
             if is_deadlocked && since.elapsed() > DEADLOCK_WAIT {
-                return Err(Halt::Limit("the server did not break a deadlock".into()));
+                return Err(Halt::Limit(format!(
+                    "the statements deadlocked, and the database server did not abort any of them \
+                     within {} s; check whether its deadlock detection is turned off or delayed",
+                    DEADLOCK_WAIT.as_secs()
+                )));
             }
             if running.is_some() && since.elapsed() > STATEMENT_TIMEOUT {
                 return Err(Halt::Limit(format!(
-                    "a statement ran for {} s without completing or blocking",
+                    "a statement ran for {} s without finishing or waiting for a lock; make it \
+                     faster, for example by starting from fewer rows",
                     STATEMENT_TIMEOUT.as_secs()
                 )));
             }

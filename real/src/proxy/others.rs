@@ -46,7 +46,7 @@ impl Database {
     ) -> Result<(), Halt> {
         if let Some(admin) = self.admin.get_mut() {
             let altered = admin.query("ALTER ROLE postgres CREATEDB", &[]);
-            altered.map_err(Halt::server("cannot allow other databases"))?;
+            altered.map_err(Halt::server("cannot allow the setup to create databases"))?;
         }
         self.others.replace(Others::AllExcept(Vec::new()));
         self.set_up(case, interrupt)?;

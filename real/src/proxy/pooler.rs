@@ -25,7 +25,8 @@ impl Execution<'_> {
             return Ok(());
         }
         let Some((server, name)) = self.database.dbms.poolable_database() else {
-            let message = "a pooler needs a temporary PostgreSQL server";
+            let message =
+                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`";
             return Err(Halt::Error(ProxyError::Unsupported(message.to_owned())));
         };
         if case.isolation != Isolation::ReadCommitted {

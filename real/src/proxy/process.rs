@@ -255,7 +255,7 @@ impl Execution<'_> {
             if let Some(step) = process.steps().iter().find(is_client_action) {
                 return Err(Halt::Error(ProxyError::Unsupported(format!(
                     "the step `{}` of `{label}` uses `signal`, `wait_for` or `choose`, which \
-                     the search on a real server does not support",
+                     the search on a real server does not support; such steps need the simulator",
                     step.name
                 ))));
             }
@@ -315,7 +315,8 @@ impl Execution<'_> {
                 }),
                 (_, None) => {
                     return Err(Halt::Error(ProxyError::Unsupported(format!(
-                        "the actor `{label}` cannot run through the proxy of a real server"
+                        "the process `{label}` runs library code (an `actor`), which the search on \
+                         a real server does not support; it needs the simulator"
                     ))));
                 }
             };
@@ -370,7 +371,10 @@ impl Execution<'_> {
                 break;
             } else if !run.await_activity(SETUP_PATIENCE)? {
                 let seconds = SETUP_PATIENCE.as_secs();
-                let reason = format!("the setup command was idle for {seconds} s");
+                let reason = format!(
+                    "the setup command did nothing for {seconds} s and did not exit; make sure \
+                     that it does not wait for input or keep running as a server"
+                );
                 return Err(Halt::Limit(reason));
             }
         }
@@ -597,11 +601,14 @@ impl Execution<'_> {
             Incoming::Request(request) => connection.held = Some(request),
             Incoming::Login(login) => {
                 let opened = self.open_mysql_backend(at, login);
-                opened.map_err(Halt::server("a process cannot connect"))?;
+                opened.map_err(Halt::server("a process cannot connect to the database"))?;
             }
             Incoming::Unsupported(feature) => {
                 let label = &self.members[process].label;
-                let message = format!("{label} uses {feature}, which the proxy does not support");
+                let message = format!(
+                    "{label} uses {feature}, which Rowlock does not support; change the program or \
+                     the settings of its database driver to avoid that"
+                );
                 return Err(Halt::Error(ProxyError::Unsupported(message)));
             }
             Incoming::Encryption => connection.output.push(b'N'),
@@ -867,7 +874,7 @@ impl Execution<'_> {
             }
             _ => self.open_backend(at, PROTOCOL_3_0, &[name]),
         };
-        opened.map_err(Halt::server("a process cannot connect"))?;
+        opened.map_err(Halt::server("a process cannot connect to the database"))?;
         Ok(at)
     }
 

@@ -102,7 +102,10 @@ impl<'b> Live<'b> {
         let session = match (transaction, place.database.as_deref()) {
             (Some(session), _) => {
                 let at = self.usable(session);
-                Session::Borrowed(at.ok_or("the transaction of the test has failed or is busy")?)
+                Session::Borrowed(at.ok_or(
+                    "the test's transaction has failed or is running a statement, so its rows \
+                     cannot be read",
+                )?)
             }
             (None, None) => Session::Observer,
             (None, created) => {

@@ -125,7 +125,7 @@ fn check_selection(
 ) -> Result<(), ServerError> {
     match selected_path(variable) {
         Some(path) if !is_found(&path) => Err(ServerError::NotInstalled(format!(
-            "{variable} is set to {}, which is not {wanted}",
+            "{variable} is set to {}, which is not {wanted}; correct or unset the variable",
             path.display()
         ))),
         _ => Ok(()),

@@ -27,7 +27,12 @@ impl User {
             .chain(&["nobody"])
             .find_map(|name| account(&accounts, name))
             .map(|ids| User(Some(ids)))
-            .ok_or_else(|| io::Error::other("no unprivileged user to run a server as"))
+            .ok_or_else(|| {
+                io::Error::other(
+                    "a database server must not run as root, and there is no account `nobody` to \
+                     run it as; run Rowlock as another user",
+                )
+            })
     }
 
     /// Configures a command to run as this user.

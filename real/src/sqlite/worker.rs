@@ -178,7 +178,11 @@ fn bind(
             Some(name) => name
                 .strip_prefix(['?', '$'])
                 .and_then(|number| number.parse().ok())
-                .ok_or_else(|| invalid(format!("the named parameter {name} is not supported")))?,
+                .ok_or_else(|| {
+                    invalid(format!(
+                        "the named parameter {name} is not supported; use ? or ?N"
+                    ))
+                })?,
         };
         if let Some(value) = number.checked_sub(1).and_then(|at| args.get(at)) {
             let bound = statement.raw_bind_parameter(parameter, value);

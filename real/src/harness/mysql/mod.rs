@@ -54,7 +54,7 @@ impl MySqlHarness {
             .target()
             .connect()
             .await
-            .map_err(with_context("cannot connect to the throwaway server"))?;
+            .map_err(with_context("cannot connect to the temporary server"))?;
         configure_observer(&mut observer).await?;
         let queue = WaitTracker::new(&mut observer).await?;
         Ok(MySqlHarness {
@@ -75,7 +75,12 @@ impl MySqlHarness {
     ) -> Result<MySqlHarness, HarnessError> {
         let database = target
             .database()
-            .ok_or_else(|| harness_error("the URL does not name a database"))?
+            .ok_or_else(|| {
+                harness_error(
+                    "the URL does not name a database; add one, as in \
+                     mysql://user@host/test_rowlock",
+                )
+            })?
             .to_owned();
         let mut observer = target
             .connect()
@@ -83,7 +88,8 @@ impl MySqlHarness {
             .map_err(with_context("cannot connect to the server"))?;
         if observer.dialect() != dialect {
             return Err(harness_error(format!(
-                "the server is {}",
+                "the server is {}, which does not match the URL; start the URL with mysql:// for \
+                 MySQL, or with mariadb:// for MariaDB",
                 observer.version()
             )));
         }
@@ -189,10 +195,9 @@ impl MySqlHarness {
     /// Keeps InnoDB from purging the records that are deleted until the next reset.
     pub(super) async fn delay_purge(&mut self) -> Result<(), HarnessError> {
         let target = self.target.with_isolation(Isolation::RepeatableRead);
-        let mut session = target
-            .connect()
-            .await
-            .map_err(with_context("cannot connect to delay the purge"))?;
+        let mut session = target.connect().await.map_err(with_context(
+            "cannot open the connection that delays InnoDB's purge of deleted rows",
+        ))?;
         super::run_setup_script(&mut session, "START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
         self.purge_blocker = Some(session);
         Ok(())
@@ -359,9 +364,9 @@ impl MySqlHarness {
         sql: &str,
     ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         match self.observer.execute(sql, &[]).await {
-            Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(with_context("the observer session was lost")(error))
-            }
+            Err(error) if error.class == ErrorClass::ConnectionLost => Err(with_context(
+                "Rowlock's own connection to the server was lost",
+            )(error)),
             result => Ok(result),
         }
     }
@@ -369,10 +374,9 @@ impl MySqlHarness {
 
 async fn configure_observer(observer: &mut MySqlConn) -> Result<(), HarnessError> {
     for sql in OBSERVER_SETTINGS {
-        observer
-            .execute(sql, &[])
-            .await
-            .map_err(with_context("cannot configure the observer session"))?;
+        observer.execute(sql, &[]).await.map_err(with_context(
+            "cannot configure Rowlock's own connection to the server",
+        ))?;
     }
     Ok(())
 }

@@ -24,7 +24,8 @@ use crate::sqlite::Journal;
 
 /// The error message for operations that need a database server, when the database is a SQLite
 /// file. A program gets this message if it tries to connect to a server.
-const NO_SERVER: &str = "this check runs on a SQLite file, so there is no server to connect to";
+const NO_SERVER: &str = "this check runs on a SQLite file, so there is no server to connect to; \
+                         open the file in DATABASE_PATH, or pass another database to --on";
 
 /// The name of the database file whose path programs get in the environment variable
 /// `DATABASE_PATH`.

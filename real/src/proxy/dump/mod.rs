@@ -52,12 +52,17 @@ pub(crate) fn import(
         .set_up(&imported, interrupt)
         .map_err(|halt| match halt {
             Halt::Limit(reason) => reason,
-            other => format!("the server cannot load its dump: {}", other.into_error()),
+            other => format!(
+                "the server cannot load a dump of the database: {}",
+                other.into_error()
+            ),
         })?;
     let loaded = checksums(database)?;
     let mut names = original.keys().chain(loaded.keys());
     match names.find(|name| original.get(*name) != loaded.get(*name)) {
-        Some(name) => Err(format!("a dump changes the rows of {name}")),
+        Some(name) => Err(format!(
+            "dumping and reloading the database changes the rows of {name}"
+        )),
         None => Ok(imported),
     }
 }
@@ -90,7 +95,7 @@ pub(super) fn as_text(result: QueryResult) -> Vec<Vec<String>> {
 /// message that names the first of them, if there is any.
 fn reject_omissions(query: Query<'_>, sql: &str) -> Result<(), String> {
     match query(sql)?.first() {
-        Some(row) => Err(format!("a dump omits {}", row[0])),
+        Some(row) => Err(format!("a dump of the database omits {}", row[0])),
         None => Ok(()),
     }
 }

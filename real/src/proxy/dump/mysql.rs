@@ -72,7 +72,10 @@ pub(crate) fn dump(session: &mut DbSession, initial: &[Vec<String>]) -> Result<S
     let query = &mut |sql: &str| text_rows(session, sql);
     reject_omissions(query, OMISSIONS)?;
     if let Some(changed) = variables.iter().find(|v| !initial.contains(v)) {
-        return Err(format!("a dump omits the global variable {}", changed[0]));
+        return Err(format!(
+            "a dump of the database omits the change to the global variable {}",
+            changed[0]
+        ));
     }
     query(SQL_MODE)?;
     let columns = query(COLUMNS)?;

@@ -52,7 +52,7 @@ pub(crate) fn dump(
 ) -> Result<String, String> {
     let server = harness
         .server()
-        .ok_or("the server is not a temporary one")?;
+        .ok_or("Rowlock can dump a database only on a temporary server that it has started")?;
     reject_omissions(&mut |sql| text_rows(session, sql), OMISSIONS)?;
     let directory = private_directory("dump").map_err(|error| error.to_string())?;
     let run = |program: &str, arguments: &[&str]| {

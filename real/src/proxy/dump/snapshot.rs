@@ -165,7 +165,11 @@ fn rows_of(query: Query<'_>, sql: &str, width: usize) -> Result<Vec<Vec<String>>
     if rows.iter().all(|row| row.len() == width) {
         Ok(rows)
     } else {
-        Err("a query has returned the wrong number of columns".to_owned())
+        Err(
+            "a query of Rowlock has returned the wrong number of columns; this is a bug in \
+             Rowlock; please report it"
+                .to_owned(),
+        )
     }
 }
 
@@ -332,7 +336,13 @@ impl Catalog {
                 Ok(0) => {}
                 Ok(..=BATCH_ROWS) => rows.script += &self.inserts(table, target, query)?,
                 Ok(..=MAX_ROWS) => rows.large.push((table, self.version(table, query)?)),
-                _ => return Err(format!("`{}` has more than a million rows", table.name())),
+                _ => {
+                    return Err(format!(
+                        "`{}` has more than a million rows, which is too many to copy; use less \
+                         test data",
+                        table.name()
+                    ));
+                }
             }
         }
         let sequences = match (self.dialect, target) {

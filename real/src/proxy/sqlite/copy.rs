@@ -121,7 +121,10 @@ impl DatabaseCopy {
             async { tokio::time::timeout(STATEMENT_TIMEOUT, connection.execute(sql, args)).await };
         // Dropping the connection interrupts its statement.
         let result = self.runtime.block_on(limited).map_err(|_| {
-            let message = format!("the statement ran for {} s", STATEMENT_TIMEOUT.as_secs());
+            let message = format!(
+                "the statement was canceled after running for {} s",
+                STATEMENT_TIMEOUT.as_secs()
+            );
             DbError::new(ErrorClass::Cancelled, "9", message)
         })?;
         self.connection = Some(connection);

@@ -247,12 +247,16 @@ impl<'a> FileRun<'a> {
 /// could not control the order of some transactions on SQLite.
 fn doubt(file_use: &FileUse) -> Option<String> {
     if file_use.has_unknown_locking {
-        let reason = "the program does not lock its SQLite file in the standard way, so its transactions cannot be scheduled";
+        let reason = "the program does not lock its SQLite file in the standard way, so Rowlock \
+                      cannot control the order of its transactions; use SQLite's default file \
+                      locking";
         return Some(reason.to_owned());
     }
     let other = file_use.other_databases.first()?.display();
     Some(format!(
-        "the programs use more than one SQLite file, and the transactions on {other} were not scheduled"
+        "the programs use more than one SQLite file, and Rowlock can control only one, so the \
+         orders of the transactions on {other} were not checked; to check them, keep all tables in \
+         one file"
     ))
 }
 

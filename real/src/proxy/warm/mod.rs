@@ -207,7 +207,9 @@ impl Execution<'_> {
             let rewriter = std::mem::replace(&mut seat.rewriter, self.policy.rewriter.clone());
             for at in first..self.connections.len() {
                 self.resume_session(at, isolation, rewriter.as_deref())
-                    .map_err(Halt::server("cannot resume a session"))?;
+                    .map_err(Halt::server(
+                        "cannot restore the application's database session for the next run",
+                    ))?;
             }
         }
         Ok(())
