@@ -33,7 +33,8 @@ impl Content {
         hasher.update(bytes);
     }
 
-    /// Returns the text, or a digest in one word if the bytes are too many or are not UTF-8.
+    /// Returns the collected bytes as text. If they exceed 256 KiB or are not UTF-8, returns their
+    /// hash instead, in the form `digest-0123456789abcdef`.
     pub(crate) fn text(&self) -> Arc<str> {
         let digest = match (&self.hasher, str::from_utf8(&self.start)) {
             (None, Ok(text)) => return text.into(),

@@ -7,31 +7,36 @@ use std::path::PathBuf;
 /// How every SQLite database begins. See "Database File Format" in the SQLite manual.
 const SQLITE_HEADER: [u8; 16] = *b"SQLite format 3\0";
 
-/// The database that a program uses. The greatest value among its runs describes them all.
+/// Which database a program has been seen to use. The variants are ordered so that the results of
+/// several runs can be combined with `max`. For example, a program that connected in any run counts
+/// as `Connected`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DatabaseUse {
-    /// None, as far as is known.
+    /// The program has not been seen to use any database.
     #[default]
     Unknown,
-    /// It has not connected to Rowlock, and has opened this file.
+    /// The program has not connected to Rowlock's database server, and has opened this SQLite file.
     OnlySqlite(SqliteFile),
-    /// It has connected to Rowlock, or Rowlock schedules its SQLite file.
+    /// The program has connected to Rowlock's database server, or Rowlock schedules its SQLite
+    /// file.
     Connected,
 }
 
-/// The SQLite file of a program that has not connected to Rowlock. It is displayed as the predicate
-/// of a sentence about the program.
+/// The SQLite file that a program has opened instead of connecting to Rowlock's database server.
+/// `Display` gives a phrase that follows the program's name, such as "uses the SQLite file
+/// /app/db.sqlite3 instead of Rowlock's database server".
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SqliteFile(pub(crate) PathBuf);
 
 impl SqliteFile {
-    /// The advice for the user.
+    /// Tells the user how to check a program that uses its own SQLite file.
     pub const ADVICE: &str = "check it with `rowlock run --on sqlite`, or let it connect to the \
         PostgreSQL or MySQL database in DATABASE_URL, \
         which Rowlock provides; a pytest suite on SQLite can be scanned as it is, with \
         `pytest --rowlock-scan`";
 
-    /// Returns the line that explains it in the output of a program that has failed.
+    /// Returns the line that is added to the output of a failed program, to say that the program
+    /// used this SQLite file and what to do about that.
     pub(crate) fn output_line(&self) -> String {
         format!("[The program {self}; {}]\n", SqliteFile::ADVICE)
     }

@@ -21,8 +21,9 @@ pub struct Debugged {
 }
 
 impl Debugged {
-    /// Begins to listen for `program`. Returns `None` if it is a forked function or an HTTP server, which
-    /// no command line can repeat.
+    /// Opens the database socket for `program`, and builds the command line with which the user can
+    /// start it under a debugger. Returns `None` if the program is a forked function or an HTTP
+    /// server, because a command line alone cannot repeat the run of those.
     ///
     /// # Errors
     /// Fails if the operating system is out of resources.
@@ -114,7 +115,8 @@ impl Debugged {
             .all(|thread| !matches!(thread.switches_if_asleep(), Ok(None)))
     }
 
-    /// Tells the program that it is idle, if it waits for that. Returns whether it does.
+    /// Sends the idle signal, which tells a worker that it has nothing left to do and may shut
+    /// down. Returns `false`, and sends nothing, if the program is not waiting for that signal.
     ///
     /// # Errors
     /// Fails if the operating system is out of resources.

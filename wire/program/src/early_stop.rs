@@ -1,14 +1,16 @@
 //! Decides whether a worker that stops when it is idle has stopped too early.
 //!
-//! Rowlock cannot tell the sleep between two polls from one before the first poll, or from one in a
-//! handler that the worker abandons when it stops. In those cases, a search would pass without having
-//! seen the work. So a backend runs the worker again without the signal, and lets it wake up
-//! [`LATER_WAKEUPS`] times. A statement that it then sends, and that no run of the search has had, is *new*.
+//! A worker can ask for an *idle signal*, which Rowlock sends when the worker sleeps with no
+//! request outstanding. The worker then shuts down. But Rowlock cannot distinguish the sleep
+//! between two polls from a sleep before the first poll, or from a sleep in a handler that the
+//! worker abandons when it stops. In those cases, a search would pass without having seen the work.
+//! So Rowlock runs the worker again without the signal, and lets it wake up [`LATER_WAKEUPS`]
+//! times. A statement is *new* if the worker sends it in that run, but in no run of the search.
 //!
-//! A new statement is harmless only if it is maintenance: the worker has polled, and sends the statement
-//! on a timer of its own, and so still in the second half of these wake-ups.
-//! A *poll* is a statement that has both found rows and found none, and that the
-//! worker sends again after a sleep. A heartbeat always finds its row, so it is not taken for a poll.
+//! A new statement is harmless only if it is periodic maintenance, such as a cleanup. It counts as
+//! such if the worker has polled, and still sends the statement in the second half of the wake-ups.
+//! A *poll* is a statement that has sometimes found rows and sometimes none, and that the worker
+//! sends again after a sleep. A heartbeat always finds its row, so it is not mistaken for a poll.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,22 +22,27 @@ use rowlock_model::verdict::Verdict;
 
 use crate::START_UP_ADVICE;
 
-/// The number of times that a worker wakes up after the sleep in which it was told that it is idle.
+/// How many more times a worker is allowed to wake up when Rowlock checks whether it stops too
+/// early. That check repeats a run without telling the worker that it is idle, to see what it would
+/// have done next.
 pub const LATER_WAKEUPS: usize = 64;
 
-/// A statement that a worker has sent after that sleep. Statements of one kind `K` differ only in
-/// their values. A call to a service counts as a statement.
+/// A statement that a worker sent when it was kept running past the point at which the search had
+/// told it to stop as idle. An HTTP call to a service counts as a statement too.
+///
+/// `K` identifies the kind of a statement. Statements of one kind differ only in their values.
 #[derive(Clone, Debug)]
 pub struct LaterStatement<K> {
-    /// Its kind.
+    /// The kind of the statement, which is equal for statements that differ only in their values.
     pub kind: K,
-    /// Its text.
+    /// The text of the statement.
     pub sql: Arc<str>,
     /// The number of the wake-up after which it was sent, from 0.
     pub wakeup: usize,
 }
 
-/// The kinds of the statements that a search has had, and whether they have found rows.
+/// The kinds of statement that a worker has sent in any run of a search, and whether each kind has
+/// found rows, found none, or both. Statements of one kind `K` differ only in their values.
 #[derive(Debug)]
 pub struct SearchedStatements<K> {
     sent: BTreeSet<K>,
@@ -43,14 +50,18 @@ pub struct SearchedStatements<K> {
     without_rows: BTreeSet<K>,
 }
 
-/// The way in which stopping when idle limits a search, from the least to the most serious.
+/// What a search has missed because a worker shut down as soon as it was told that it is idle. The
+/// variants are ordered from the least to the most serious.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopFinding {
-    /// The worker has polled, but has left out the statement that this text describes.
+    /// The worker polled for jobs, but always stopped before it sent a periodic statement, such as
+    /// a cleanup. The value is a message that names the statement. The verdict is not affected.
     OmitsMaintenance(String),
-    /// The worker with this name could not be run again.
+    /// It is unknown whether the worker with this name stops too early, because the extra run that
+    /// checks this could not be completed.
     Unknown(String),
-    /// The worker has left out the work that this text describes.
+    /// The worker always stopped before a part of its real work, such as its first poll or the end
+    /// of a handler. The value is a message that describes the missing work.
     TooEarly(String),
 }
 
@@ -79,12 +90,14 @@ impl<K: Ord> SearchedStatements<K> {
             && self.without_rows.contains(kind)
     }
 
-    /// Judges the statements that the worker `name` has sent in its later wake-ups. Returns `None` if
-    /// none is new.
+    /// Decides whether the worker `name` stopped too early in the search. `later` has the
+    /// statements that it sent when it was kept running instead of being told to stop. Returns
+    /// `None` if the search has already seen every kind of statement in `later`.
     pub fn judge(&self, name: &str, later: &[LaterStatement<K>]) -> Option<StopFinding> {
         let has_polled = later.iter().any(|sent| self.is_poll(&sent.kind));
-        // A timer that fires in the first half of the wake-ups fires again in the second. The end of a
-        // handler is repeated too, but only until the jobs are done.
+        // Periodic maintenance that runs in the first half of the wake-ups runs again in the second
+        // half. The last statement of a job handler is repeated too, but only until the jobs are
+        // done.
         let is_on_timer = |new: &LaterStatement<K>| {
             let mut repetitions = later.iter().filter(|sent| sent.kind == new.kind);
             repetitions.any(|sent| sent.wakeup >= LATER_WAKEUPS / 2)
@@ -107,7 +120,9 @@ pub fn has_rows(result: &QueryResult) -> bool {
 }
 
 impl StopFinding {
-    /// Weakens the verdict of a search that has found no violation, or adds to its notes.
+    /// Applies this finding to a search that has found no violation. Missed maintenance only adds a
+    /// note. Otherwise the verdict becomes `incomplete` if the worker could not be checked, or
+    /// `vacuous` if it stopped too early.
     pub fn apply(self, verdict: &mut Verdict, notes: &mut Vec<Note>) {
         match self {
             StopFinding::OmitsMaintenance(text) => notes.push(Note::assumption(text)),

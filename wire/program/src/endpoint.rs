@@ -34,7 +34,8 @@ const POSTGRES_VARIABLES: [&str; 19] = [
     "PGTARGETSESSIONATTRS",
 ];
 
-/// The same for MySQL. See "Environment Variables" in the MySQL manual.
+/// Inherited variables that could send a MySQL client to a real server, or give it credentials for
+/// one. See "Environment Variables" in the MySQL manual.
 const MYSQL_VARIABLES: [&str; 7] = [
     "JDBC_DATABASE_PASSWORD",
     "MYSQL_GROUP_SUFFIX",
@@ -121,7 +122,8 @@ impl Endpoint {
     pub(crate) fn program_url(&self) -> String {
         match self.protocol {
             WireProtocol::Postgres => self.url().replacen('@', ":x@", 1),
-            // The client would send it, and a real server rejects a password for an account that has none.
+            // The URL for MySQL has no password. The client would send it, and a real server
+            // rejects a password for an account that has none.
             WireProtocol::MySql => self.url(),
         }
     }
@@ -143,7 +145,8 @@ impl Endpoint {
                 ("PGUSER", "postgres"),
                 ("PGDATABASE", "postgres"),
                 ("PGSSLMODE", "disable"),
-                // Otherwise libpq asks the system's daemon for Kerberos tickets, which is denied.
+                // Otherwise libpq asks the system's daemon for Kerberos tickets, and the supervisor
+                // denies that connection.
                 ("PGGSSENCMODE", "disable"),
             ],
             // The client library reads the first two. The others are a convention of applications.
@@ -192,8 +195,9 @@ impl Endpoint {
 pub(crate) fn sqlite_variables(path: &Path, inherited: &str) -> [(&'static str, OsString); 3] {
     let file = path.display();
     let scheme = inherited.split_once(':').map(|(scheme, _)| scheme);
-    // sqlx removes two slashes, and SQLAlchemy three. Diesel makes a `file:` URL of the rest, in which exactly
-    // two slashes would start the name of a host. With six, all of them get an absolute path.
+    // After the scheme, sqlx removes two slashes and SQLAlchemy removes three. Diesel turns the
+    // rest into a `file:` URL, in which exactly two slashes would start a host name. With six
+    // slashes, counting the one that starts the path, all three libraries get an absolute path.
     let url = match scheme {
         Some("file") => format!("file:{file}"),
         Some(scheme) if scheme.starts_with("sqlite") => format!("{scheme}://///{file}"),

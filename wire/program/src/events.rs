@@ -21,13 +21,14 @@ use crate::{ProgramError, procfs};
 /// The variable that holds the path of the pipe.
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_EVENT_FILE";
 
-/// The variable that holds the number of the descriptor, and that number.
+/// The name of the environment variable that tells a program the descriptor of the event pipe, and
+/// the number of that descriptor.
 pub(crate) const DESCRIPTOR: (&str, i32) = ("ROWLOCK_EVENT_FD", 3);
 
 /// The longest line that is reported in one piece.
 const LINE_BYTES_MAX: usize = 4_096;
 
-/// How much one run of a program may report.
+/// The maximum number of bytes of events that a program may write to the pipe in one run.
 pub(crate) const TOTAL_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -35,7 +36,7 @@ pub(crate) struct Events {
     reader: File,
     writer: OwnedFd,
     pub(crate) path: PathBuf,
-    /// Holds the pipe where it needs a name.
+    /// The temporary directory that contains the pipe, if it is a named pipe.
     _directory: Option<TempDir>,
     /// The bytes that have been read, and how many of them have been taken.
     bytes: Vec<u8>,
@@ -43,8 +44,9 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Creates the pipe. A confined program cannot open the descriptors of this process in `/proc`, so
-    /// it needs one with a name in the directory that it `shares` with it.
+    /// Creates the pipe. For a confined program, `shares` is a directory that both the program and
+    /// this process can access, and a named pipe is created there. Such a program cannot open an
+    /// anonymous pipe through this process's descriptors in `/proc`.
     pub(crate) fn create(shares: Option<&Path>) -> io::Result<Events> {
         // A pipe without a name is not left behind if this process is killed.
         let (reader, writer, path, directory) = if shares.is_none() && procfs::is_available() {

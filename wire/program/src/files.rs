@@ -14,15 +14,19 @@ use crate::{Program, ProgramError, Scanning, watchdog};
 /// The variable with which the user lets repeated programs change real files.
 const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
 
-/// The files that the programs of one run see. Its clones are the same view.
+/// The file system as the programs of one run see it. Clones of this value share one view, and so
+/// see each other's changes.
 ///
-/// By default, the programs change private copies of the real files, or else are denied; see [`View`].
+/// By default, a program changes private copies of the real files. A change for which no copy can
+/// be made is denied. See [`View`].
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     kind: Kind,
-    /// The changes from which the view starts, in place of those of a scan.
+    /// The recorded file changes that the view starts with. If this is `None`, it starts with those
+    /// that the current scan has recorded, if any.
     base: Option<RecordedChanges>,
-    /// It is created for the first program, which many runs never start.
+    /// The view itself. It is created only when the first program starts, because many runs start
+    /// no program.
     view: Arc<Mutex<Option<Arc<PrivateView>>>>,
 }
 
@@ -43,8 +47,10 @@ impl Files {
         }
     }
 
-    /// A private view whose changes are also in all later views of the current [`Scanning`], and in its
-    /// [successors](Self::successor).
+    /// Returns a private view whose file changes are recorded. All later views of the current
+    /// [`Scanning`] start with those changes, and so do this view's [successors](Self::successor).
+    /// For example, a file that was uploaded while a scan recorded the tests then exists in every
+    /// race.
     pub fn for_recording() -> Files {
         Files {
             kind: Kind::Recording,
@@ -52,8 +58,9 @@ impl Files {
         }
     }
 
-    /// Returns a new private view that starts from the changes that this one has recorded, or else from the same
-    /// files as this one. Drop a recording view before a program uses its successor.
+    /// Returns a new private view. If this view records its changes, the new one starts with those
+    /// changes. Otherwise it starts with the same files that this view started with. Drop a
+    /// recording view before a program uses its successor.
     #[must_use]
     pub fn successor(&self) -> Files {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,7 +71,8 @@ impl Files {
         }
     }
 
-    /// Shows the programs the real files that others have created or replaced in the meantime.
+    /// Makes the view show the real files that processes outside it have created or replaced since
+    /// the programs last looked them up.
     ///
     /// # Errors
     /// Fails if the system is out of resources.
@@ -145,7 +153,8 @@ pub(crate) fn has_consent() -> bool {
     std::env::var_os(CONSENT_VARIABLE).is_some_and(|value| value == "1")
 }
 
-/// The directory in which confined programs make real changes. It exists while a view or a pipe needs it.
+/// Rowlock's temporary directory, in which confined programs may change real files instead of
+/// private copies. It is shared, and is removed when the last view or pipe that uses it is dropped.
 #[derive(Debug)]
 pub(crate) struct OwnDirectory(TempDir);
 
@@ -171,7 +180,8 @@ impl OwnDirectory {
     }
 }
 
-/// A temporary directory in which confined programs make real changes, which this process sees too.
+/// A temporary directory for exchanging files with confined programs. Their changes in it are made
+/// to the real files instead of private copies, so this process sees them too.
 #[derive(Debug)]
 pub struct SharedDirectory {
     directory: TempDir,
@@ -201,15 +211,16 @@ impl SharedDirectory {
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedChanges {
     layer: Arc<Layer>,
-    /// The layer is mounted in it.
+    /// Keeps alive the directory that contains the mount point of `layer`.
     _own: Arc<OwnDirectory>,
 }
 
-/// A view, and a real directory that is removed with it.
+/// A private view of the file system, together with a real temporary directory that the programs in
+/// the view share with this process. That directory is removed when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct PrivateView {
     pub(crate) view: Arc<View>,
-    /// Present if it records its changes.
+    /// The changes that programs make in this view, if it records them for later views.
     changes: Option<RecordedChanges>,
     directory: TempDir,
     /// The variables that a program needs in the view.
@@ -266,8 +277,11 @@ impl PrivateView {
     }
 }
 
-/// Returns the directory in which Python keeps its bytecode until this process ends, unless it keeps
-/// none. A view would discard it, and a framework starts several times as slowly from its sources.
+/// Returns a real directory for Python's bytecode cache, which lasts until this process ends.
+/// Returns `None` if `PYTHONDONTWRITEBYTECODE` is set, or if the directory cannot be created.
+///
+/// Bytecode that is written to a private view would be discarded after every run, and a framework
+/// takes several times as long to start without it.
 fn bytecode_directory() -> Option<PathBuf> {
     static DIRECTORY: LazyLock<Option<TempDir>> = LazyLock::new(|| {
         let variable = std::env::var_os("PYTHONDONTWRITEBYTECODE");

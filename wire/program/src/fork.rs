@@ -1,4 +1,5 @@
-//! The client of a fork server.
+//! The client of a fork server. That is a running process, such as pytest, which starts a program
+//! by forking and calling a function in the child.
 //!
 //! To start a program, the client opens three connections to the server's Unix socket, one directly
 //! after the other. The first carries lines of JSON:
@@ -19,10 +20,10 @@
 //! `fstat`, which fail until that byte arrives. It then bypasses the vDSO if time is virtual,
 //! and seeds its random number generator again.
 //!
-//! If the request also has `"view": {"overlay": BOOL, "directory": PATH}`, that byte comes with
-//! the descriptors of [`View::entrance`](rowlock_supervisor::View::entrance). The child enters the
-//! view, and stops sharing its open files and its mapped memory with the server. The directory is real,
-//! and belongs to the processes in the view.
+//! If the request also has `"view": {"overlay": BOOL, "directory": PATH}`, that byte comes with the
+//! descriptors of [`View::entrance`](rowlock_supervisor::View::entrance). The child enters the
+//! view, and stops sharing its open files and its mapped memory with the server. Changes in
+//! `directory` are made to the real files, and all processes in the view share that directory.
 //!
 //! If the environment has `ROWLOCK_STACK_LOGGER`, the child executes `sitecustomize.py` in that
 //! directory.
@@ -67,7 +68,8 @@ pub(crate) struct ForkRequest<'a> {
     pub(crate) function: &'a str,
     pub(crate) addresses: Option<Addresses>,
     pub(crate) variables: Vec<(&'a str, &'a str)>,
-    /// The real directory of its view, if it has one.
+    /// If the function gets a private view of the files, the real temporary directory that the
+    /// processes in that view share.
     pub(crate) directory: Option<&'a Path>,
 }
 

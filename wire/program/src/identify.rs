@@ -1,10 +1,11 @@
 //! Finds out whether a service is a database server, by the protocol that it speaks.
 //!
-//! Neither the port nor the listening process can tell, because a container, a tunnel or a pooler may
-//! stand in between. Nor can the traffic of the program, most of which does not pass through Rowlock.
-//! So this opens one connection. A service that greets, as MySQL and SMTP servers do, is sent nothing.
-//! Any other gets PostgreSQL's `SSLRequest`, whose eight bytes contain no line break, and are therefore
-//! not a request in HTTP or a command for Redis or memcached.
+//! The port and the listening process are no reliable evidence, because a container, a tunnel or a
+//! pooler may be in between. The program's own traffic cannot be examined either, because most of
+//! it does not pass through Rowlock. So this module opens one connection. A service that speaks
+//! first, as MySQL and SMTP servers do, is sent nothing. Any other service gets PostgreSQL's
+//! `SSLRequest`, whose eight bytes contain no line break, and are therefore not a request in HTTP
+//! or a command for Redis or memcached.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -21,14 +22,16 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 /// How long to wait for a greeting before sending anything. A later one is still recognized.
 const GREETING_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long to wait for a reply before ending the stream. The end releases a service that waits for
-/// the rest of a line, but may make a tunnel discard the reply.
+/// How long to wait for a reply before shutting down the sending side of the connection. The
+/// shutdown unblocks a service that is waiting for the rest of a line. It is not done at once,
+/// because it may make a tunnel discard the reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long to wait for a reaction to the end of the stream. Other services close the connection at
-/// once, so this is the time that a database gets to wake up behind a tunnel.
+/// How long to keep waiting for a reply after shutting down the sending side of the connection.
+/// Services other than databases close the connection at once. So this long timeout matters only
+/// for a database behind a tunnel that first has to wake up.
 const LAST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What answers at an address.
@@ -38,7 +41,7 @@ pub(crate) enum Identity {
     Database(WireProtocol),
     /// Another kind of service.
     Other,
-    /// Nothing so far. A server may yet start there.
+    /// Nothing has answered at the address. A server may still start there later.
     Unknown,
 }
 
@@ -62,7 +65,8 @@ fn connect(address: &Address) -> io::Result<Socket> {
 
 fn converse(socket: &Socket) -> io::Result<Identity> {
     match receive(socket, GREETING_TIMEOUT)? {
-        // A forwarded port does this while nothing listens behind it.
+        // A forwarded port accepts the connection and closes it at once if nothing listens behind
+        // it.
         Some(greeting) if greeting.is_empty() => return Ok(Identity::Unknown),
         Some(greeting) => return Ok(classify(&greeting)),
         None => {}

@@ -15,37 +15,47 @@ pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(10);
 /// How long to wait for a thread that seems to sleep but may only be waiting for a processor.
 const LONG_GRACE: Duration = Duration::from_millis(250);
 
-/// The number of threads of one program that get [`StatFiles`], which use up two descriptors.
+/// The maximum number of threads per program whose [`StatFiles`] are kept open for fast reading. It
+/// is limited because each thread needs two descriptors.
 const STAT_FILES_MAX: usize = 12;
 
 /// The change in the scheduler state of threads since they were last seen asleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
-    /// They have slept ever since.
+    /// No thread has run since the last reading.
     None,
-    /// They sleep, but one has run in the meantime or is seen for the first time.
+    /// All threads sleep, but at least one has run since its last reading, or is seen for the first
+    /// time.
     Ran,
-    /// One is awake or has just exited.
+    /// At least one thread is awake or has just exited.
     Awake,
 }
 
 #[derive(Debug)]
 struct Watched {
     stat_files: Option<StatFiles>,
-    /// Its usage when it was last confirmed to be asleep.
+    /// The thread's CPU time and number of time slices when it was last confirmed to be asleep. If
+    /// these are unchanged, it has not run since.
     usage: Option<Usage>,
-    /// Its number of context switches when it was last seen asleep, and where it waited.
+    /// The thread's number of context switches when it was last seen asleep, and where it waited.
     sleep: Option<(u64, Wait)>,
-    /// Whether it has run since the program was last idle, and before that.
+    /// Whether the thread has run since all threads were last found asleep (index 0), and whether
+    /// it ran in the period before that (index 1). Threads that have run recently are checked
+    /// first.
     has_run: [bool; 2],
 }
 
-/// Remembers the last reading of each thread. Most threads rarely run, so that reading usually
-/// serves as the first of the two that show a thread to have slept throughout.
+/// Detects that all threads of a program are asleep at the same time.
+///
+/// A thread has slept throughout a period if two readings from `/proc` show it asleep with the same
+/// number of context switches. The detector remembers the last reading of each thread. Most threads
+/// rarely run, so one new reading is usually enough.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
     threads: BTreeMap<ThreadId, Watched>,
-    /// Since when the program has not changed, for the cases that two readings cannot decide.
+    /// When the program was first found asleep with no change since. This starts the grace period
+    /// for the cases in which readings from `/proc` cannot prove that it is idle, as when a thread
+    /// is in a short sleep.
     unchanged_since: Option<Instant>,
 }
 
@@ -55,8 +65,8 @@ impl Detector {
         self.unchanged_since = None;
     }
 
-    /// Reads the threads that have run lately, apart from those that are `held`. Returns whether
-    /// none of them is awake.
+    /// Reads the scheduler state of the threads that have run recently, and returns whether all of
+    /// them are asleep. It skips the threads in `held`, which the supervisor keeps stopped.
     pub(crate) fn read_active(&mut self, held: &[i32]) -> bool {
         let is_active =
             |id: &ThreadId, t: &Watched| t.has_run != [false; 2] && !held.contains(&id.tid);
@@ -65,8 +75,9 @@ impl Detector {
         active.into_iter().all(|id| self.read(id) != Change::Awake)
     }
 
-    /// Reads all threads of the program. If the result is [`Change::None`], they all slept while the
-    /// caller made its checks before this call.
+    /// Reads the scheduler state of all threads of the program. [`Change::None`] means that no
+    /// thread has run since its previous reading. So all threads were asleep during any checks that
+    /// the caller made just before this call.
     pub(crate) fn read_all(&mut self, threads: &[ThreadId]) -> Change {
         let known = self.threads.len();
         if !self.threads.keys().eq(threads) {
@@ -125,7 +136,8 @@ impl Detector {
             return Change::None;
         }
         thread.has_run[0] = true;
-        // A thread that sleeps in a loop would otherwise keep the program busy.
+        // Do not restart the grace period for a thread that has gone from one timed sleep to the
+        // next. A program with such a loop would otherwise never count as idle.
         if wait != Wait::Timer || earlier.is_some_and(|(_, wait)| wait != Wait::Timer) {
             self.reset();
         }
@@ -139,8 +151,10 @@ impl Detector {
             .any(|t| t.sleep.is_some_and(|(_, wait)| wait == wanted))
     }
 
-    /// Returns whether a program whose threads all sleep is idle. If there is a reason for doubt, it
-    /// must have been unchanged for a grace period of at least `grace`.
+    /// Returns whether a program whose threads are all asleep counts as idle. It does once it has
+    /// been unchanged for `grace`, which may be zero. That period is extended if a thread is in a
+    /// timed sleep and may soon continue, or if the kernel has not confirmed that a thread is
+    /// really blocked.
     pub(crate) fn confirm(&mut self, mut grace: Duration) -> bool {
         if self.has_wait(Wait::Unconfirmed) {
             grace = grace.max(LONG_GRACE);

@@ -1,4 +1,5 @@
-//! The named pipe through which a program is told that it is idle.
+//! The named pipe through which a program is told that it is idle, so that a polling worker can
+//! shut down instead of running forever.
 //!
 //! A program asks for the signal by opening the pipe for reading. The kernel refuses to open a pipe for
 //! writing while it has no reader, so one system call shows whether the program has asked. The signal is
@@ -24,7 +25,8 @@ pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_IDLE_FILE";
 
 const LINE: &[u8] = b"idle\n";
 
-/// The advice for a program that is told that it is idle while it sleeps before its work.
+/// The advice to show if a worker got the idle signal, and shut down, during a sleep that came
+/// before or in the middle of its work.
 pub const START_UP_ADVICE: &str = "a worker counts as idle in any sleep, also at its start or in a \
     handler; let it wait for the idle signal only after that sleep, or let it finish its work when \
     it is told to stop";
@@ -32,10 +34,12 @@ pub const START_UP_ADVICE: &str = "a worker counts as idle in any sleep, also at
 #[derive(Debug)]
 pub(crate) struct IdleSignal {
     pub(crate) path: PathBuf,
-    /// Our end, once the pipe has had a reader. Closing it would send the end of the file.
+    /// Rowlock's end of the pipe, once the program has opened the pipe or a signal has been left in
+    /// it. It is kept open, because closing it would give the program the end of the file, which it
+    /// would take for the signal.
     writer: Option<File>,
     is_posted: bool,
-    /// Holds the pipe. Confined programs see it too.
+    /// Keeps alive the directory that contains the pipe, which confined programs can access too.
     _directory: Arc<OwnDirectory>,
 }
 
@@ -47,7 +51,8 @@ impl IdleSignal {
     pub(crate) fn create() -> io::Result<IdleSignal> {
         static CREATED: AtomicU64 = AtomicU64::new(0);
         let directory = OwnDirectory::get()?;
-        // The length of a variable affects the addresses in a program, so it is the same in every run.
+        // The number is padded so that the path has the same length in every run. The length of an
+        // environment variable affects the memory addresses in a program.
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let path = directory.path().join(format!("idle-{number:010}"));
         create_pipe(&path)?;
@@ -92,14 +97,15 @@ impl IdleSignal {
         self.is_posted
     }
 
-    /// Returns whether the program has read a signal that was posted.
+    /// Returns whether the program has read the signal that [`post`](Self::post) left in the pipe.
     pub(crate) fn is_collected(&self) -> bool {
         let is_empty = |pipe: &File| rustix::io::ioctl_fionread(pipe) == Ok(0);
         self.is_posted && self.writer.as_ref().is_some_and(is_empty)
     }
 
-    /// Puts a new pipe at the path, and returns our end of the old one. A reader that keeps the old pipe
-    /// open has had its signal, and must not count as asking again.
+    /// Replaces the named pipe with a new one at the same path, and returns Rowlock's end of the
+    /// old one. A program asks for the signal by having the pipe open. Without the replacement, a
+    /// reader that keeps it open after its signal would seem to be asking again.
     pub(crate) fn replace_pipe(&mut self) -> io::Result<Option<File>> {
         fs::remove_file(&self.path)?;
         create_pipe(&self.path)?;

@@ -31,19 +31,26 @@ use crate::{
     Program, ProgramError, Scanning, StackLogging, network,
 };
 
-/// How long the connections of a program that has ended may stay open without traffic. They do so
-/// only if a process escaped.
+/// How long to wait for further traffic on connections that are still open after a program has
+/// ended. A connection stays open only if a descendant process has escaped being tracked and
+/// killed.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How far the virtual clock moves by itself after an input. Runtimes back off with short sleeps,
-/// and would not otherwise finish reacting. It is no whole number of milliseconds, or it would depend
-/// on timing whether a timer of exactly that length is included.
+/// After each input to a program, its virtual timers that are due within this time fire
+/// automatically. Runtimes back off with short sleeps, and could not otherwise finish handling the
+/// input.
+///
+/// The value is deliberately not a whole number of milliseconds. If it were, tiny differences
+/// between runs would decide whether a timer of exactly that length fires.
 const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 
-/// How long a thread may compute while others wait for their turn. It may be spinning on a lock.
+/// How long one thread may run without blocking before the other threads of a supervised program
+/// get to run. Such threads run one at a time, so the running one may be spinning on a lock that a
+/// stopped one holds.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
 
-/// How long a program that uses the network may be waiting for a response, although it seems idle.
+/// How long a program that has contacted an external service must be idle before Rowlock assumes
+/// that it is not waiting for a response from that service.
 const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// One run of a [`Program`].
@@ -57,9 +64,11 @@ pub struct Instance {
     relay: Relay,
     stack_logger: Option<StackLogger>,
     idle_signal: Option<IdleSignal>,
-    /// Since when it has waited for that signal without any traffic.
+    /// Since when the program has been waiting, without any traffic, for the signal that tells it
+    /// that it is idle.
     awaits_idle_signal_since: Option<Instant>,
-    /// Whether it has got the signal since [`take_idle_signal`](Self::take_idle_signal) was last called.
+    /// Whether the program has been told that it is idle since
+    /// [`take_idle_signal`](Self::take_idle_signal) was last called.
     has_got_idle_signal: bool,
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
@@ -70,18 +79,24 @@ pub struct Instance {
     /// The virtual time up to which timers expire by themselves.
     short_timers_end: Duration,
     has_virtual_time: bool,
-    /// Present if it has [virtual timers](Program::with_virtual_timers).
+    /// The timing of the program's requests, if it is a server with [virtual
+    /// timers](Program::with_virtual_timers).
     server_clock: Option<ServerClock>,
-    /// Whether it has been found idle under virtual time, and neither given input nor waited for.
+    /// Whether the program is known to be still idle, so that its threads need not be read again.
+    /// This is set when a program with virtual time is found idle, since no timer can then wake it.
+    /// It is cleared by any traffic, and whenever the caller waits for the program.
     is_settled: bool,
     has_exited: bool,
     has_failed: bool,
-    /// The database that it is known to use although it has not connected.
+    /// What is known about the program's database apart from its connections to Rowlock, such as
+    /// that it has opened a SQLite file.
     database: DatabaseUse,
 }
 
 impl Instance {
-    /// Starts a program, whose use of the network is not even observed if `allows_network` is `None`.
+    /// Starts a program. With `Some(false)` for `allows_network`, it may connect only to Rowlock
+    /// and to its allowed services. With `Some(true)`, it may connect anywhere, and its connections
+    /// are recorded. With `None`, they are neither restricted nor recorded.
     pub(crate) fn start(
         program: &Program,
         environment: Option<Environment>,
@@ -118,7 +133,8 @@ impl Instance {
             .as_ref()
             .map_or(Vec::new(), |p| p.variables(endpoint));
         if let Some((file, _)) = sqlite {
-            // The code that redirects the connections of a fork expects the plain scheme.
+            // A forked function always gets a plain `sqlite:` URL, which is what the code that
+            // redirects its connections expects.
             let inherited = match kind {
                 Kind::Forked { .. } => String::new(),
                 _ => std::env::var("DATABASE_URL").unwrap_or_default(),
@@ -146,7 +162,8 @@ impl Instance {
             ports.apply(network, endpoint, http.as_ref().map(Client::port));
         }
         if network.is_none() {
-            // Without a supervisor, there is no telling whether it uses them.
+            // Without a supervisor, the program's connections cannot be observed. So assume that it
+            // uses all of its services that are not ignored.
             let relevant = services.iter().filter(|service| !service.is_ignored);
             relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
         }
@@ -196,19 +213,19 @@ impl Instance {
         self.sockets.client_port(connection)
     }
 
-    /// Returns the fixed TCP ports that a server of a scan has asked for, in ascending order, each with
-    /// the one that it has got instead.
+    /// Returns the hard-coded TCP ports that the application's server has tried to bind during a
+    /// scan, in ascending order. Each is paired with the free port that the server got instead.
     pub fn moved_ports(&self) -> Vec<(u16, u16)> {
         let supervisor = self.supervisor().into_iter();
         supervisor.flat_map(|s| s.usage().moved_ports).collect()
     }
 
-    /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
-    /// for the reply. Empty unless the program has a [stack logger](Program::with_stack_logger) and
-    /// the place is certain.
+    /// Returns the call stack from which the program sent `sql` on a connection. The program must
+    /// be idle, and still be waiting for the reply. The result is empty unless the program has a
+    /// [stack logger](Program::with_stack_logger) and the stack can be determined with certainty.
     ///
-    /// `is_last` tells whether the program has sent no later request on the connection. For a Rust
-    /// program, only the place of that last request is known.
+    /// `is_last` says whether the program has sent no later request on the connection. For a Rust
+    /// program, only the stack of that last request is known.
     pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_last: bool) -> CallStack {
         let port = self.sockets.client_port(connection);
         match &mut self.stack_logger {
@@ -221,9 +238,10 @@ impl Instance {
     /// in progress. The program must be idle or have exited. The result is empty unless the program has
     /// a [stack logger](Program::with_stack_logger) that knows its driver.
     ///
-    /// A call that only prepares a statement, or fetches further rows of a write with `RETURNING`, can
-    /// wait for a lock too. Such a call counts as a separate statement while it is in progress. It ends
-    /// only if it fails, and otherwise disappears, so that no statement seems to have run twice.
+    /// A call to the driver that only prepares a statement, or that fetches further rows of a write
+    /// with `RETURNING`, can wait for a lock too. Such a call is listed as a separate statement
+    /// while it is in progress. It is listed as ended only if it fails. If it succeeds, it is
+    /// dropped from the list, so that no statement seems to have run twice.
     pub fn sqlite_statements(&mut self) -> Vec<SqliteStatement> {
         let stack_logger = self.stack_logger.as_mut();
         stack_logger.map_or_else(Vec::new, StackLogger::sqlite_statements)
@@ -267,7 +285,8 @@ impl Instance {
         if self.database_use() != DatabaseUse::Unknown {
             return;
         }
-        // The tests of a forked function may use SQLite, which its ORM is then redirected from.
+        // Skip forked functions. Their test suite may well use SQLite, but the function's ORM is
+        // redirected to Rowlock's server.
         if !self.process.is_function()
             && let Some(path) = self.process.find_written_file(is_sqlite)
         {
@@ -275,8 +294,9 @@ impl Instance {
         }
     }
 
-    /// Returns the addresses of the services that the program has used other than by a [`Call`],
-    /// apart from those that are ignored.
+    /// Returns the addresses of the services that the program has used in a way that Rowlock cannot
+    /// schedule, which is anything but a plain HTTP [`Call`]. Services that the user has asked to
+    /// ignore are not included.
     pub fn unscheduled_services(&self) -> Vec<String> {
         let direct = self.supervisor().into_iter();
         let direct = direct.flat_map(|supervisor| supervisor.usage().services);
@@ -284,7 +304,8 @@ impl Instance {
         relayed.chain(direct.map(|to| to.to_string())).collect()
     }
 
-    /// Returns whether input that the caller does not send can reach the program from the network.
+    /// Returns whether the program can get network input that the caller does not control, such as
+    /// a response from an external service.
     pub fn has_peers(&self) -> bool {
         self.relay.may_be_awaited() || self.supervisor().is_some_and(|s| s.usage().has_peers)
     }
@@ -300,14 +321,16 @@ impl Instance {
         !self.awaits_file_lock() && (!self.has_peers() || idle_for >= RESPONSE_PATIENCE)
     }
 
-    /// Returns whether the program holds an exclusive lock on a file that a program in another view
-    /// could lock at the same time.
+    /// Returns whether the program holds an exclusive lock on a file in its private view of the
+    /// file system. Such a lock does not exclude a program with another view, although it would in
+    /// production.
     pub fn holds_private_file_lock(&self) -> bool {
         self.view().is_some() && self.supervisor().is_some_and(Supervisor::holds_file_lock)
     }
 
-    /// Returns whether the program has done something to its files that another one in the same view
-    /// could notice.
+    /// Returns whether the program has changed or locked a file since its work began, which another
+    /// program that shares its view of the file system could notice. Appending to a file does not
+    /// count.
     pub fn shares_files(&self) -> bool {
         let usage = self.supervisor().map(Supervisor::usage);
         usage.is_some_and(|usage| usage.changed_file.is_some() || usage.has_locked_file)
@@ -323,15 +346,18 @@ impl Instance {
         self.process.view.as_deref()
     }
 
-    /// Declares that the program has finished starting. A change that it is denied from now on
-    /// [ends its run](Denial::ends_run). The first HTTP request implies this, or for another program
-    /// the first reply.
+    /// Declares that the program has finished starting. From now on, a denied change, such as to a
+    /// file, [invalidates the run](Denial::ends_run).
+    ///
+    /// This happens automatically when an HTTP server is sent its first request, or when any other
+    /// program is sent its first reply.
     pub fn begin_work(&mut self) {
         self.process.begin_work();
     }
 
-    /// Returns the new HTTP requests of the program to its services, which have not received them.
-    /// Each waits for [`Instance::respond`].
+    /// Returns the HTTP requests that the program has made to its services since the last call.
+    /// Rowlock has intercepted them, so the services have not received them. The program gets no
+    /// response until the caller passes one to [`Instance::respond`].
     pub fn take_calls(&mut self) -> Vec<(ConnectionId, Call)> {
         std::mem::take(&mut self.relay.calls)
     }
@@ -456,12 +482,14 @@ impl Instance {
         Ok(is_idle)
     }
 
-    /// Tells the program that it is idle, if it has [asked for that](Program::with_idle_signal). It must be
-    /// [idle](Self::is_idle) and have no request outstanding. Returns whether it has asked, in which case
-    /// the caller must wait until it is idle again, and repeat the call.
+    /// Sends the idle signal, which tells a worker that it may shut down, if the program is
+    /// [waiting for it](Program::with_idle_signal). The program must be [idle](Self::is_idle) and
+    /// have no request outstanding. Returns whether it was waiting for the signal. If so, the
+    /// caller must wait until it is idle again, and repeat the call.
     ///
-    /// The signal is held back while the program may go on by itself: for the length of a short timer if
-    /// its clocks are real, and for a second if it [has peers](Self::has_peers).
+    /// The signal is delayed while the program might still continue by itself: for a few
+    /// milliseconds if its clocks are real, and for a second if it [may be waiting for an external
+    /// service](Self::has_peers).
     ///
     /// # Errors
     ///
@@ -501,9 +529,12 @@ impl Instance {
         Ok(true)
     }
 
-    /// Lets the [idle](Self::is_idle) program have the idle signal although it has requests outstanding:
-    /// now if it waits for the signal, or else as soon as it reads the pipe. Returns whether the caller
-    /// must wait until it is idle again, and repeat the call.
+    /// Sends the idle signal, which tells a worker that it may shut down, even though the
+    /// [idle](Self::is_idle) program has requests outstanding. This is for a worker that catches up
+    /// on missed polls without ever sleeping. If the program is not waiting for the signal now, the
+    /// signal stays in the pipe until the program reads it.
+    ///
+    /// Returns whether the caller must wait until the program is idle again, and repeat the call.
     ///
     /// # Errors
     ///
@@ -525,7 +556,9 @@ impl Instance {
         Ok(false)
     }
 
-    /// Closes the pipe in which the idle signal was posted. Returns `true`, since a reader may now go on.
+    /// Closes and replaces the pipe in which `post_idle_signal` has left the idle signal, and notes
+    /// whether the program has read it. Always returns `true`, because closing the pipe may wake a
+    /// reader, so the caller must wait until the program is idle again.
     fn end_posting(&mut self) -> Result<bool, ProgramError> {
         if let Some(signal) = &mut self.idle_signal {
             self.has_got_idle_signal |= signal.is_collected();
@@ -550,7 +583,8 @@ impl Instance {
         self.note_input();
     }
 
-    /// Resumes a [stopped](Program::stops) thread of the idle program.
+    /// Resumes a thread that the scheduler for SQLite has [stopped](Program::stops), as before a
+    /// transaction. The program must be idle.
     pub fn proceed(&mut self, thread: usize) {
         if self.http.is_none() {
             self.begin_work();
@@ -593,9 +627,9 @@ impl Instance {
     /// Returns the last 64 KiB of the program's standard output and standard error. Of what it
     /// printed between two inputs or calls of this method, the standard output comes first.
     ///
-    /// The output of an HTTP server is empty until it has responded with a server error or ended with
-    /// a failure, and has its numbers masked. A line explains each [`Denial`], and another the
-    /// [`SqliteFile`] of a program that has failed.
+    /// The output of an HTTP server is empty until it has responded with a server error or ended
+    /// with a failure, and numbers in it are replaced with `#`. Rowlock adds a line for each
+    /// [`Denial`], and another line if the program has failed after using its own [`SqliteFile`].
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
         let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
@@ -603,7 +637,8 @@ impl Instance {
             DatabaseUse::OnlySqlite(file) if has_failed => file.output_line(),
             _ => String::new(),
         };
-        // Callers read new output from the end, so each line is added where the output grows.
+        // Callers take whatever follows the text that they have already seen for new output, so the
+        // position of each added line must not shift that text.
         match &self.http {
             Some(client) => {
                 let denials: String = self.denials().iter().map(Denial::output_line).collect();
@@ -613,8 +648,8 @@ impl Instance {
         }
     }
 
-    /// Returns everything that the program has printed to standard output, with no secret masked. A
-    /// digest in one word takes its place if it is longer than 256 KiB or is not UTF-8.
+    /// Returns everything that the program has printed to standard output, with no secret masked.
+    /// If that is longer than 256 KiB or is not UTF-8, returns its hash instead.
     ///
     /// It is empty for an HTTP server, which answers with its responses.
     pub fn stdout(&mut self) -> Arc<str> {
@@ -624,10 +659,12 @@ impl Instance {
         }
     }
 
-    /// Returns how far an HTTP server has come, or `None` for another program.
+    /// Returns whether an HTTP server is listening, and which of its requests are unsent or in
+    /// progress. Returns `None` for any other program.
     ///
-    /// [`Instance::is_idle`] finds out when it listens. The caller then sends the requests with
-    /// [`Instance::send_request`], and ends it with [`Instance::stop_server`].
+    /// [`Instance::is_idle`] detects when the server begins to listen. The caller then sends the
+    /// requests with [`Instance::send_request`], and ends the server with
+    /// [`Instance::stop_server`].
     pub fn server_state(&self) -> Option<ServerState> {
         self.http.as_ref().map(Client::state)
     }
@@ -644,7 +681,8 @@ impl Instance {
         self.note_traffic();
     }
 
-    /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
+    /// Prepares a running HTTP server for another run, as if it had just started: `requests` become
+    /// its unsent requests, and its log is cleared. It must have no request in progress.
     pub fn serve_next(&mut self, requests: &[Request]) {
         self.end_repeated_request();
         if let Some(client) = &mut self.http {
@@ -653,7 +691,8 @@ impl Instance {
         }
     }
 
-    /// Returns the credentials in the last response of an HTTP server.
+    /// Returns the cookies and JSON strings in the last response of an HTTP server that a client
+    /// might send back in later requests, such as a session ID or a token.
     pub fn credentials(&self) -> Vec<Credential> {
         self.http.as_ref().map_or(Vec::new(), Client::credentials)
     }
@@ -689,7 +728,8 @@ impl Instance {
         }
     }
 
-    /// Lets the next thread run that waits for its turn. Returns whether there is one.
+    /// Switches to the next thread that the supervisor keeps stopped, in a program whose threads
+    /// run one at a time. Returns `false` if no thread is waiting.
     fn pass_turn(&mut self) -> bool {
         let has_passed = self.supervisor().is_some_and(Supervisor::pass_turn);
         if has_passed {
@@ -760,7 +800,8 @@ impl Instance {
     }
 
     fn is_asleep(&mut self) -> bool {
-        // The later attempts are for threads that turn out to have run.
+        // If a thread has run since its previous reading, another reading is needed to show that it
+        // has stayed asleep. So try up to three times.
         for _ in 0..3 {
             let held = self
                 .supervisor()
@@ -768,13 +809,15 @@ impl Instance {
             if !self.detector.read_active(&held) {
                 return false;
             }
-            // Everything that is checked between the readings holds while all threads sleep.
+            // The following checks lie between two readings of the threads. If those show that no
+            // thread has run, the results of the checks are still valid.
             let Some(threads) = self.process.threads() else {
                 return false;
             };
             let grace = match self.sockets.backlog() {
                 Backlog::InTransit => return false,
-                // The reader may be about to wake up, unless it waits for its turn or a virtual timer.
+                // A thread may be about to wake up and read the bytes. That cannot happen by itself
+                // if the supervisor keeps it stopped, or if its timers are virtual.
                 Backlog::Unread if !self.has_virtual_time && held.is_empty() => SHORT_GRACE,
                 _ => Duration::ZERO,
             };

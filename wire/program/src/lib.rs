@@ -14,9 +14,9 @@
 //! says when one begins to wait; otherwise they are found in `/proc`, by polling. Other systems
 //! wait for a quiet period instead; see [`has_exact_idle_detection`].
 //!
-//! The threads of a supervised program take turns, unless it has a managed runtime such as the JVM.
-//! Whenever the others sleep, [`Instance::is_idle`] lets the next one run, so a program with threads
-//! advances only while that is called.
+//! The threads of a supervised program run one at a time, unless it has a managed runtime such as
+//! the JVM. Whenever the running thread sleeps, [`Instance::is_idle`] lets the next one run. So a
+//! program with several threads makes progress only while the caller keeps calling that method.
 //!
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
@@ -100,7 +100,8 @@ pub struct Program {
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
 }
 
-/// Whether the instances of a program load a stack logger.
+/// Whether the instances of a program load a stack logger, which is a hook that records the call
+/// stack of each SQL statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StackLogging {
     Off,
@@ -183,8 +184,9 @@ impl Program {
         )
     }
 
-    /// Declares that a [command](Self::command) of a scan is a server that has been told to listen at
-    /// `port`. See [`Instance::moved_ports`].
+    /// Declares that a [command](Self::command) in a scan is a server that has been told to listen
+    /// at `port`. If it binds a hard-coded port instead, it gets a free one; see
+    /// [`Instance::moved_ports`].
     #[must_use]
     pub fn listening_at(mut self, port: u16) -> Program {
         if let Kind::Command { ports, .. } = &mut self.kind {
@@ -193,8 +195,9 @@ impl Program {
         self
     }
 
-    /// Leads the connections of a [command](Self::command) of a scan to the local port `alias` to `port`
-    /// instead, at which this process must listen.
+    /// Redirects the connections that a [command](Self::command) makes to the local port `alias`,
+    /// so that they go to `port` instead. This process must listen at `port`. It has an effect only
+    /// during a scan.
     #[must_use]
     pub fn with_alias(mut self, alias: u16, port: u16) -> Program {
         if let Kind::Command { ports, .. } = &mut self.kind {
@@ -217,8 +220,9 @@ impl Program {
         self
     }
 
-    /// A program that the fork server at the Unix socket `socket` starts by forking and calling
-    /// the function named `function`. The pytest fixture is such a server.
+    /// A program that is started by a fork server, which is a running process that forks and calls
+    /// the function named `function` in the child. `socket` is the Unix socket of that server. The
+    /// pytest fixture is such a server.
     pub fn forked(socket: PathBuf, function: String) -> Program {
         Program::new(Kind::Forked { socket, function })
     }
@@ -242,15 +246,17 @@ impl Program {
         self
     }
 
-    /// Lets the program ask to be told when it is idle, through the pipe in `ROWLOCK_IDLE_FILE`. It is told
-    /// only by [`Instance::offer_idle_signal`]. An HTTP server gets no such pipe, because Rowlock stops it.
+    /// Lets the program ask to be told when it is idle, so that a polling worker can shut down. The
+    /// program asks by opening the named pipe in `ROWLOCK_IDLE_FILE`. The signal is sent only when
+    /// the caller requests that, as with [`Instance::offer_idle_signal`]. An HTTP server gets no
+    /// such pipe, because Rowlock stops it.
     #[must_use]
     pub fn with_idle_signal(mut self) -> Program {
         self.has_idle_signal = true;
         self
     }
 
-    /// Returns whether the program has been given a service.
+    /// Returns whether the program is allowed to connect to any service other than its database.
     pub fn has_services(&self) -> bool {
         !self.services.is_empty()
     }
@@ -262,15 +268,17 @@ impl Program {
         self
     }
 
-    /// Gives the program a SQLite file as its database, in `DATABASE_URL` and `DATABASE_PATH`. `index` tells it
-    /// from the other programs that share the file. It must be started under a supervisor.
+    /// Gives the program a SQLite file as its database, in `DATABASE_URL` and `DATABASE_PATH`.
+    /// `index` identifies this program among those that share the file. The program must be started
+    /// under a supervisor.
     #[must_use]
     pub fn on_sqlite(mut self, file: sqlite::ScheduledFile, index: usize) -> Program {
         self.sqlite = Some((file, index));
         self
     }
 
-    /// Returns the threads that wait at the locks of [its SQLite file](Self::on_sqlite). There are none for any other database.
+    /// Returns the program's threads that the scheduler of [its SQLite file](Self::on_sqlite) has
+    /// paused, for example before a transaction. The result is empty for any other database.
     pub fn stops(&self) -> Vec<sqlite::Stop> {
         let file = self.sqlite.iter();
         file.flat_map(|(file, index)| file.scheduler().stops(*index))
@@ -311,9 +319,12 @@ impl Program {
         }
     }
 
-    /// Makes Python, Node.js and the closures of the crate `rowlock` report their call stacks to
-    /// [`Instance::stack`]. This slows a program down and may change its behavior, so no verdict may
-    /// rest on such a run.
+    /// Makes the program record the call stack of each SQL statement, for [`Instance::stack`]. This
+    /// works for Python, for Node.js, and for the closures of Rust tests that use the crate
+    /// `rowlock`.
+    ///
+    /// Recording slows a program down and may change its behavior. So use such a run only to find
+    /// source lines, and never to decide whether a check passes.
     #[must_use]
     pub fn with_stack_logger(mut self) -> Program {
         self.stack_logging = StackLogging::On;
@@ -352,8 +363,10 @@ impl Program {
         Instance::start(self, None, None, &Files::real())
     }
 
-    /// Like [`start`](Self::start), but with a virtual `environment` if [`is_supervision_available`], in
-    /// the view of `files`, and with access only to its services unless `allows_network`.
+    /// Like [`start`](Self::start), but confines the program. It sees the file system through
+    /// `files`, and can connect only to Rowlock and to its allowed services unless `allows_network`
+    /// is true. If [`is_supervision_available`], it also gets the virtual clocks and the seeded
+    /// randomness of `environment`.
     ///
     /// # Errors
     ///
@@ -374,7 +387,8 @@ impl Program {
 pub struct ConnectionId(pub u32);
 
 impl ConnectionId {
-    /// Connections to the program are numbered from here. The caller never sees them.
+    /// The first ID of the connections that Rowlock opens to a program that is an HTTP server.
+    /// Callers of this crate never see these IDs.
     const FIRST_OUTGOING: u32 = 1 << 31;
 
     /// Connections of the program to its services are numbered from here.
@@ -392,15 +406,17 @@ impl ConnectionId {
 /// Something that a program did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// It opened a connection.
+    /// The program opened a connection.
     Connected(ConnectionId),
-    /// It sent bytes. How they are split depends on timing.
+    /// The program sent bytes on a connection. How they are split into activities depends on
+    /// timing.
     Data(ConnectionId, Vec<u8>),
-    /// It closed a connection. Not reported after [`Instance::close`].
+    /// The program closed a connection. Not reported after [`Instance::close`].
     Closed(ConnectionId),
-    /// It responded to an HTTP request, or failed to.
+    /// The program responded to an HTTP request, or failed to.
     Responded(Response),
-    /// It ended. This is the last activity, and follows the `Closed` of every open connection.
+    /// The program ended. This is the last activity, and follows the `Closed` of every open
+    /// connection.
     ///
     /// A command that succeeds has ended only when its background processes have ended too.
     Exited(Exit),
@@ -409,11 +425,12 @@ pub enum Activity {
 /// How a program ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Exit {
-    /// With exit status 0.
+    /// The program exited with status 0.
     Success,
-    /// With this other exit status.
+    /// The program exited with this nonzero status.
     Status(i32),
-    /// With this reason, such as "killed by signal 9".
+    /// The program failed in a way that no exit status describes. The value is the reason, such as
+    /// "killed by signal 9".
     Failure(String),
 }
 
@@ -466,7 +483,8 @@ pub enum ProgramError {
          ROWLOCK_UNCONFINED=1"
     )]
     Unconfined,
-    /// A private view of the files could not be created.
+    /// The private view of the file system, which keeps a program from changing real files, could
+    /// not be created, refreshed or rolled back.
     #[error("cannot give the program a private view of the files: {0}")]
     View(io::Error),
     /// A forked function could not be supervised, so it was not called.
@@ -475,7 +493,8 @@ pub enum ProgramError {
          protection, set ROWLOCK_SUPERVISOR=off and ROWLOCK_UNCONFINED=1"
     )]
     Unrestricted(io::Error),
-    /// The program belongs to a scan that has refused a service, so it was not started.
+    /// The program was not started, because one of the services that the scan allows or ignores is
+    /// a database server, whose data the repeated requests could change.
     #[error(transparent)]
     DatabaseService(DatabaseService),
     /// The fork server is unreachable, or rejected the request.

@@ -1,7 +1,7 @@
 //! Listening sockets that other users of the machine cannot use.
 //!
-//! Rowlock's servers accept any password, because an application brings its own. So they ask the
-//! kernel who owns the other end of a connection instead.
+//! Rowlock's servers accept any password, because an application brings its own. To keep other
+//! users out, they ask the kernel who owns the other end of a connection.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -46,8 +46,9 @@ impl PrivateListener {
         })
     }
 
-    /// Also accepts the bytes of a peer that has closed its socket before it was accepted, and whose
-    /// owner the kernel has therefore forgotten. Such a peer cannot read a reply.
+    /// Makes the listener also accept a connection whose client has sent data and closed its socket
+    /// before the connection was accepted. The kernel no longer reports the owner of such a socket,
+    /// so the client may be another user, but it cannot read a reply.
     pub(crate) fn admitting_closed_peers(self) -> PrivateListener {
         PrivateListener {
             admits_closed_peers: true,
@@ -96,8 +97,9 @@ impl PrivateListener {
                 ));
                 Ok(false)
             }
-            // A program may only test whether the port is open. If that connection were dropped, the
-            // numbers of its later ones would depend on timing.
+            // The client has closed its socket, so its owner is unknown. Accept the connection if
+            // it carries no data, as when a program tests whether the port is open. If it were
+            // dropped, the numbers of the program's later connections would depend on timing.
             None => Ok(self.admits_closed_peers || is_silent(stream)?),
         }
     }
@@ -137,8 +139,12 @@ fn is_silent(stream: &TcpStream) -> io::Result<bool> {
     })
 }
 
-/// Returns the first lookup that names the owner of a connection of our own. A kernel that lacks an
-/// interface may answer just as it does for a socket that does not exist.
+/// Returns the first method of finding the owner of a socket that works on this system, or `None`
+/// if none does.
+///
+/// Each method is tried on a connection that this process makes to itself. Checking for an error
+/// would not suffice, because a kernel that lacks an interface may answer as if the socket did not
+/// exist.
 fn working_lookup() -> io::Result<Option<OwnerLookup>> {
     static FOUND: OnceLock<Option<OwnerLookup>> = OnceLock::new();
     if !cfg!(target_os = "linux") {
@@ -179,7 +185,7 @@ mod tests {
         let mut client = TcpStream::connect(listener.address()).unwrap();
         client.write_all(bytes).unwrap();
         let _client = prepare(client);
-        // It ends the wait if the first client is refused.
+        // This second connection keeps `accept` from blocking forever if the first one is rejected.
         let last = TcpStream::connect(listener.address()).unwrap();
         let is_first = listener.accept().unwrap().1 != last.local_addr().unwrap();
         if is_first {

@@ -14,8 +14,9 @@ const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own datab
     that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
     does not use the DATABASE_URL that Rowlock sets can change real data";
 
-/// A program's attempt to reach an address other than Rowlock's, or to change something outside its
-/// view. It is displayed as the predicate of a sentence about the program.
+/// An action of a program that Rowlock has blocked, such as connecting to an address that is not
+/// allowed, or changing a file of which it has no private copy. `Display` gives a phrase that
+/// follows the program's name, such as "was denied access to 127.0.0.1:6379".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub(crate) attempt: Attempt,
@@ -25,24 +26,31 @@ pub struct Denial {
 }
 
 impl Denial {
-    /// Returns whether the behavior of the program after it says nothing about its real one.
+    /// Returns whether this denial invalidates the run, because the program no longer behaves as it
+    /// would without Rowlock.
+    ///
+    /// That is so if its work probably depends on the denied action. It is also so if the program
+    /// then failed to start, unless the action was only a UDP datagram or a DNS query.
     pub fn ends_run(&self) -> bool {
         let is_datagram = matches!(self.attempt.target, Target::Socket(Address::Ip(_)));
         self.attempt.is_essential || (self.has_failed_to_start && !is_datagram)
     }
 
-    /// Returns whether it was denied only because this machine forbids user namespaces.
+    /// Returns whether the action was denied only because this machine forbids user namespaces.
     pub fn needs_namespaces(&self) -> bool {
         self.attempt.needs_namespaces
     }
 
-    /// Returns whether it was a request to a name server.
+    /// Returns whether the denied action was a DNS query.
     pub fn is_lookup(&self) -> bool {
         self.attempt.is_lookup()
     }
 
-    /// Returns whether it was a lookup that cannot have been for the name of this machine, which
-    /// many programs look up and then do without.
+    /// Returns whether this was a DNS query for the name of another machine.
+    ///
+    /// Many programs look up their own host name, and continue normally if that fails. The queried
+    /// name is not known. But if the host name is in `/etc/hosts`, it needs no DNS query, so the
+    /// query must have been for another name.
     pub fn is_foreign_lookup(&self) -> bool {
         static HAS_LOCAL_NAME: LazyLock<bool> = LazyLock::new(|| {
             let read = |path| std::fs::read_to_string(path).unwrap_or_default();
@@ -54,14 +62,15 @@ impl Denial {
         self.is_lookup() && *HAS_LOCAL_NAME
     }
 
-    /// Returns whether only [`Denial::advice`] applies, and not the settings of a scenario or of
-    /// `rowlock run`. That is so for a forked function, in a scan, and for anything but a socket.
+    /// Returns whether the caller should show the text of [`Denial::advice`], instead of suggesting
+    /// the option of `rowlock run` or the key of a scenario that allows a service. Those do not
+    /// apply to a forked function, in a scan, or if anything other than a socket was denied.
     pub fn has_own_settings(&self) -> bool {
         let is_socket = matches!(self.attempt.target, Target::Socket(_));
         !is_socket || self.is_function || Scanning::current().is_some()
     }
 
-    /// Returns what the user can do about it.
+    /// Returns what the user can do about this denial.
     pub fn advice(&self) -> &'static str {
         match &self.attempt.target {
             Target::Socket(address) => self.advice_on_socket(address),
@@ -93,11 +102,14 @@ impl Denial {
         }
     }
 
-    /// Prints it as a warning about `subject`, for a program whose run has no verdict.
+    /// Prints this denial and its advice as a warning on standard error, unless it has been printed
+    /// before. `subject` names the program. This is for denials that are not reported as part of a
+    /// verdict.
     pub fn warn(&self, subject: &str) {
         let message = format!("{subject} {self}; {}", self.advice());
         match self.attempt.target {
-            // The names of logs and caches may differ in every run.
+            // Warn about files only once for each program, because the names of logs and caches may
+            // differ in every run.
             Target::File(_) => warn_once_about(subject, &message),
             _ => warn_once(message),
         }
@@ -149,15 +161,20 @@ pub(crate) fn restriction(
 /// The local ports of a command, as far as they are known before it starts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ports {
-    /// The port at which it has been told to listen.
+    /// The port at which the command has been told to listen, if it is a server.
     pub(crate) reserved: Option<u16>,
-    /// The ports that it may connect to, each with the one that takes its place.
+    /// The redirected ports. Each pair has a local port to which the command may connect, and the
+    /// port to which that connection goes instead.
     pub(crate) aliases: Vec<(u16, u16)>,
 }
 
 impl Ports {
-    /// Lets a command of a scan keep its fixed addresses: the usual ports of its database lead to
-    /// `database`, and its own ports are moved. `http_port` is given if it has been made a server.
+    /// Adds port redirections to `network`, so that a command with hard-coded addresses works in a
+    /// scan. Does nothing outside a scan.
+    ///
+    /// Connections to the usual local ports of the command's database go to `database`. If the
+    /// command is a server, the ports that it binds are replaced with free ones. `http_port` is the
+    /// port that is reserved for it if Rowlock sends it HTTP requests.
     pub(crate) fn apply(&self, network: &mut Network, database: Endpoint, http_port: Option<u16>) {
         let Some(scanning) = Scanning::current() else {
             return;
@@ -172,7 +189,8 @@ impl Ports {
     }
 }
 
-/// Writes to standard error. A warning cannot wait for the result, which may come too late.
+/// Prints a warning on standard error, unless the same one has been printed before. It is printed
+/// at once, because the user may need to act on it before the check has finished.
 pub(crate) fn warn_once(message: String) {
     warn_once_about(&message, &message);
 }

@@ -40,7 +40,8 @@ impl Log {
         if !self.is_truncated {
             return text;
         }
-        // The first word may be the end of a password, which could no longer be recognized.
+        // Drop the first word. It may be the tail of a truncated password, which the masking of
+        // secrets would not recognize.
         let (_, rest) = text.split_once(char::is_whitespace).unwrap_or_default();
         format!("[earlier output omitted]\n{rest}")
     }
@@ -55,7 +56,7 @@ pub(crate) struct Pipes {
 
 #[derive(Debug, Default)]
 struct Stream {
-    /// `None` once it is closed.
+    /// The reading end of the pipe, or `None` once the program has closed the stream.
     pipe: Option<File>,
     /// What has been read, and is not in the common log yet.
     recent: Log,
@@ -80,8 +81,9 @@ impl Stream {
 
 /// Collects the standard output of a process, and a log of both its streams.
 ///
-/// The order in which two pipes become readable depends on timing, and a report must not. So the log
-/// consists of sections, each with the standard output and then the standard error of one period.
+/// The order in which two pipes become readable depends on timing, but a report must be the same in
+/// every run. So the log is divided into sections, typically one for each input to the program.
+/// Each section has the standard output of that period, followed by its standard error.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     stdout: Stream,
@@ -107,7 +109,8 @@ impl Output {
         !printed.is_empty() || !errors.is_empty()
     }
 
-    /// Puts what has been read so far before all later output.
+    /// Appends the standard output and then the standard error that have been read so far to the
+    /// log, so that both precede all later output.
     pub(crate) fn end_section(&mut self) {
         for stream in [&mut self.stdout, &mut self.stderr] {
             self.log.append_log(std::mem::take(&mut stream.recent));

@@ -21,7 +21,8 @@ const TCP_LISTEN: u8 = 10;
 /// The index of the loopback interface in every network namespace.
 const LOOPBACK_INTERFACE: u32 = 1;
 
-/// How often `/proc/net/tcp` is searched for a socket. A reading can skip one while others change.
+/// How many times `/proc/net/tcp` is read before a socket counts as missing. A single reading can
+/// skip a socket while other sockets are being opened or closed.
 const TABLE_READINGS: usize = 3;
 
 /// The sizes of `nlmsghdr`, `inet_diag_req_v2` and `inet_diag_msg`.
@@ -40,9 +41,10 @@ const BYTES_RECEIVED_OFFSET: usize = 128;
 /// The state of the program's socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
-    /// Whether the program has begun to close it.
+    /// Whether the program has begun to close its socket.
     pub(crate) is_closing: bool,
-    /// Whether our end of the stream has arrived.
+    /// Whether the program's socket has received the FIN that Rowlock sends when it closes the
+    /// connection.
     pub(crate) has_received_end: bool,
     /// Bytes that have arrived, whether or not the program has read them.
     pub(crate) received: u64,
@@ -228,7 +230,7 @@ fn parse(response: &[u8]) -> Option<Peer> {
         None => return None,
     };
     let unread = u32::from_ne_bytes(field(message, RECEIVE_QUEUE_OFFSET)?);
-    // The end of the stream occupies one sequence number.
+    // A FIN occupies one sequence number, so the kernel counts it as a byte.
     Some(Peer {
         is_closing,
         has_received_end,

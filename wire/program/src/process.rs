@@ -42,15 +42,16 @@ pub(crate) struct Process {
     pub(crate) events: Events,
     /// Both ends of its standard input, if that is a pipe. The reading end shows how much is unread.
     pub(crate) stdin: Option<(PipeReader, PipeWriter)>,
-    /// The number of denied addresses that the output mentions.
+    /// The number of denials for which an explanation has already been added to the output.
     denials: usize,
     leader_exit: Option<ExitStatus>,
     /// Whether all processes have ended, after which their IDs may belong to others.
     has_ended: bool,
     is_interrupted: bool,
-    /// Whether it has been given something to do.
+    /// Whether the program has finished starting, as `begin_work` declares.
     is_working: bool,
-    /// Dropped last, because it holds the pipe for events.
+    /// The program's private view of the file system. It is dropped last, because its directory
+    /// contains the pipe for events.
     pub(crate) view: Option<Arc<PrivateView>>,
 }
 
@@ -165,8 +166,8 @@ impl Process {
         })
     }
 
-    /// Starts `command` as it is, under the watchdog's protection. It has a supervisor unless
-    /// `config` asks for nothing.
+    /// Starts `command` without further changes to its setup, and registers it with the watchdog,
+    /// which kills it if this process dies. It runs under a supervisor unless `config` is empty.
     pub(crate) fn launch(
         mut command: Command,
         config: Config,
@@ -219,7 +220,9 @@ impl Process {
         }
     }
 
-    /// Starts a forked function. Without `addresses`, it keeps those of the fork server.
+    /// Asks the fork server at `socket` to fork and call `function` in the child. If `addresses` is
+    /// `None`, the child gets no database URL or port, and keeps the fork server's own variables
+    /// for them.
     pub(crate) fn fork(
         socket: &Path,
         function: &str,
@@ -351,7 +354,9 @@ impl Process {
         }
     }
 
-    /// Adds the events to wait for, and returns how soon to check for an exit that none announces.
+    /// Adds the descriptors to poll for this process to `interests`. Returns the longest time for
+    /// which the caller should wait on them, because the exit of a process does not always make one
+    /// of them ready.
     pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) -> Duration {
         let streams = self.output.interests();
         let has_closed_output = streams.is_empty();

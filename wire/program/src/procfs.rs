@@ -20,11 +20,12 @@ pub(crate) struct ThreadId {
 /// Where a thread whose state is "sleeping" waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// For another thread or for input, possibly with a timeout.
+    /// The thread waits for another thread or for input, possibly with a timeout.
     Event,
-    /// Only for time to pass.
+    /// The thread waits only for time to pass, as in `nanosleep`.
     Timer,
-    /// In `flock`, or in `fcntl`, which sleeps only for a lock.
+    /// The thread waits for a file lock. It is in `flock`, or in `fcntl`, which sleeps only for a
+    /// lock.
     FileLock,
     /// Unknown. The kernel marks a thread as sleeping before it checks the wake-up condition for
     /// the last time, so the thread may have been preempted there and still be runnable.
@@ -108,7 +109,8 @@ impl StatFiles {
     /// Returns the usage of the thread, or `None` unless it is asleep. Fails if it has exited, or if
     /// the system does not tell.
     pub(crate) fn usage_if_asleep(&self) -> io::Result<Option<Usage>> {
-        // This holds the ID, the name in parentheses and the state, after which only numbers follow.
+        // These bytes of `stat` include the ID, the name in parentheses and the state. Only numbers
+        // follow, so the last `)` among them ends the name.
         let mut start = [0; 32];
         let mut usage = [0; 64];
         self.0[0].read_at(&mut start, 0)?;
@@ -133,7 +135,8 @@ pub(crate) struct Stat {
     pub(crate) is_dead: bool,
     pub(crate) parent: i32,
     pub(crate) group: i32,
-    /// Distinguishes processes that had the same ID.
+    /// The start time of the process, in clock ticks since boot. It distinguishes processes that
+    /// have had the same ID.
     pub(crate) start_ticks: u64,
     /// The size of the environment in bytes, or `None` while `execve` replaces it.
     environment_size: Option<u64>,

@@ -1,6 +1,7 @@
 //! Keeps the requests of a scan away from the user's databases.
 //!
-//! A scan has its own options, and unlike a check it runs beside a database that the application knows.
+//! A scan usually runs in a development environment, where the application is configured for a real
+//! database. It also has other options than `rowlock run`, so its denials need their own advice.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -30,7 +31,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An allowed or ignored service that is a database server. It ends the scan.
+/// The error that ends a scan if a service that the user has allowed or ignored turns out to be a
+/// database server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the service {service} is {kind}. A scan repeats each request many times, so it could change the \
@@ -60,17 +62,20 @@ pub struct Scanning {
     databases: Mutex<Vec<ServiceAddress>>,
     examined: Mutex<Vec<Examined>>,
     refusal: OnceLock<DatabaseService>,
-    /// The latest denial for lack of user namespaces among the programs that each thread runs.
+    /// For each thread of Rowlock, the latest action of one of its programs that was denied only
+    /// because this machine forbids user namespaces.
     machine_denial_by_thread: Mutex<HashMap<ThreadId, Denial>>,
-    /// The changes with which the view of each race begins.
+    /// The file changes that the application made while the scan recorded its tests. The private
+    /// view of the files for each race starts with them.
     pub(crate) changes: OnceLock<RecordedChanges>,
     /// The port at which the application serves HTTP, if it ignores the one that it is given.
     pub(crate) fixed_port: OnceLock<u16>,
 }
 
 impl Scanning {
-    /// Begins a scan in this process, whose programs may use `services`. Those that are running are
-    /// examined at once, which can lead to a [`refusal`](Self::refusal).
+    /// Begins a scan in this process, whose programs may use `services`. Each service that is
+    /// already running is contacted at once, to check that it is not a database server. If one is,
+    /// [`refusal`](Self::refusal) returns it.
     pub fn begin(services: &Services) -> Arc<Scanning> {
         let scanning = Arc::new(Scanning {
             services: services.clone(),
@@ -94,8 +99,10 @@ impl Scanning {
         lock(&self.machine_denial_by_thread).insert(thread::current().id(), denial.clone());
     }
 
-    /// Calls `race`. Also returns a denial that [needs namespaces](Denial::needs_namespaces), if one has ended
-    /// a program that ran on the calling thread. The verdict of a search has such a denial only as text.
+    /// Calls `race`, and returns its result. If a program that it ran on the calling thread was cut
+    /// short because this machine [forbids user namespaces](Denial::needs_namespaces), also returns
+    /// that denial. The caller cannot get it from the verdict of a search, which has it only as
+    /// text.
     pub fn with_machine_denial<T>(race: impl FnOnce() -> T) -> (T, Option<Denial>) {
         let take =
             || lock(&Scanning::current()?.machine_denial_by_thread).remove(&thread::current().id());
@@ -113,9 +120,12 @@ impl Scanning {
         self.services.allowed.iter().chain(&self.services.ignored)
     }
 
-    /// Refuses any of `services` that speaks the protocol of a database. This precedes each run of a
-    /// program, because a server may start during the scan. An address that has answered is not
-    /// contacted again, and those that Rowlock itself has added never are.
+    /// Contacts each of `services`, and records an error that ends the scan if one speaks the
+    /// protocol of a database.
+    ///
+    /// This is called before each run of a program, because a server may start during the scan. An
+    /// address that has answered is not contacted again. Services that Rowlock itself has added,
+    /// such as its HTTP proxy, are never contacted.
     pub(crate) fn examine(&self, services: &[Arc<Service>]) {
         // Holding the lock keeps other threads from starting a program before the answer is known.
         let mut examined = lock(&self.examined);
@@ -150,8 +160,9 @@ impl Scanning {
         }
     }
 
-    /// Adds an address of one of the user's databases. A service that leads there is refused, even if
-    /// the server is not running.
+    /// Registers the address of one of the user's own databases. If an allowed or ignored service
+    /// has that address, under any name, the scan ends with an error, even if the database is not
+    /// running.
     pub fn add_database(&self, address: ServiceAddress) {
         let mut databases = lock(&self.databases);
         if databases.contains(&address) {
@@ -176,7 +187,9 @@ impl Scanning {
         };
         let mut ports = vec![protocol.default_port()];
         ports.extend(lock(&self.databases).iter().filter_map(local_port));
-        // A client of the other server would wait for a greeting, whereas a denial explains the problem.
+        // Do not redirect the default port of the other kind of database. Its client would hang, as
+        // when a MySQL client waits for a greeting from PostgreSQL, whereas a denied connection
+        // explains the problem.
         let other = match protocol {
             WireProtocol::Postgres => WireProtocol::MySql,
             WireProtocol::MySql => WireProtocol::Postgres,
@@ -185,7 +198,8 @@ impl Scanning {
         ports
     }
 
-    /// Returns whether an address leads to one of those databases, under any name.
+    /// Returns whether an address leads to one of the user's own databases that `add_database` has
+    /// registered, even under another host name or through a Unix socket.
     fn is_database(&self, address: &ServiceAddress) -> bool {
         let databases = lock(&self.databases).clone();
         databases
@@ -193,7 +207,8 @@ impl Scanning {
             .any(|database| is_same_server(database, address))
     }
 
-    /// Returns what the user can do about a denied address. Only pytest has forked functions.
+    /// Returns what the user can do about a connection to `address` that was denied during a scan.
+    /// `is_pytest` selects the advice for the pytest plugin, whose options have other names.
     pub(crate) fn advice(&self, address: &Address, is_pytest: bool) -> &'static str {
         let is_database = match address {
             Address::Ip(to) => {

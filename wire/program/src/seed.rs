@@ -1,27 +1,34 @@
-//! Numbers the seeds of a check, so that the simulator and a real server use the same ones.
+//! Derives the random seed of each program instance from the seed of the whole check, so that runs
+//! on the simulator and on a real server use the same seeds.
 
 use rowlock_model::client_action::ClientAction;
 
-/// The number of seeds of each program.
+/// The number of consecutive random seeds that are reserved for each program of a check.
 pub const PER_PROGRAM: u64 = 150;
 
-/// The number of seeds of each check. The supervisor has as many distinct process IDs.
+/// The number of consecutive random seeds that are reserved for each check. It equals the number of
+/// ranges of virtual process IDs that the supervisor derives from seeds, so all seeds of a check
+/// give different process IDs.
 const PER_CHECK: u64 = 40_000;
 
-/// Returns the seed with this number, for the program at `position` among the groups of processes
-/// of a check. An instance has the seed with its own number, counted from 1, unless it
-/// [chooses](choice) another.
+/// Returns the random seed with this `number` among those that are reserved for one program of a
+/// check. `position` is the index of that program among the programs of the check, where identical
+/// processes count as one.
+///
+/// By default, the first instance of the program uses number 1, the second number 2, and so on. A
+/// run can give an instance another seed with [`choice`].
 pub fn nth(check_seed: u64, position: usize, number: u64) -> u64 {
     let first = check_seed.wrapping_mul(PER_CHECK);
     first.wrapping_add(position as u64 * PER_PROGRAM + number)
 }
 
-/// Returns the seed that takes the place of `seed` in a check whose own seed is greater by `distance`.
+/// Returns the seed that the same program instance would get if the seed of the whole check were
+/// greater by `distance`. This gives a repeated run other random numbers.
 pub fn in_later_check(seed: u64, distance: u64) -> u64 {
     seed.wrapping_add(distance.wrapping_mul(PER_CHECK))
 }
 
-/// Returns the action by which an instance chooses a seed.
+/// Returns the step of a schedule that makes a program instance use `seed` for its random numbers.
 pub fn choice(seed: u64) -> ClientAction {
     ClientAction::Choose(format!("seed {seed}").into())
 }

@@ -2,7 +2,8 @@
 //!
 //! The supervisor redirects a connection to an allowed loopback address to a listener of the
 //! instance. A plain HTTP request becomes a [`Call`], which waits for the caller. Any other
-//! connection is joined to the service, and is not scheduled.
+//! connection is passed through to the service, so Rowlock does not control the order of its
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
@@ -20,8 +21,9 @@ use crate::listener::PrivateListener;
 use crate::sockets::Sockets;
 use crate::{Activity, ConnectionId};
 
-/// How long a program may leave a new connection unused before the service is asked for a greeting,
-/// and how long the service gets for that.
+/// How long a program may leave a new connection to a service unused before Rowlock checks whether
+/// the service speaks first, as an SMTP server does. Rowlock then waits equally long for that
+/// greeting.
 const GREETING_DELAY: Duration = Duration::from_millis(100);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +78,8 @@ impl Service {
         }
     }
 
-    /// Returns the routes to it, which lead to `relay` if that is given.
+    /// Returns the entries that the supervisor needs to let a program connect to this service. If
+    /// `relay` is given, the connections are redirected to that listener of Rowlock.
     pub(crate) fn routes(&self, relay: Option<SocketAddr>) -> Vec<Route> {
         let route = |address, redirect| Route {
             address,
@@ -112,12 +115,15 @@ impl Service {
 struct Incoming {
     service: Arc<Service>,
     bytes: Vec<u8>,
-    /// When it was opened, as long as the program may be waiting for a greeting.
+    /// When the connection was opened, as long as the program has sent nothing on it and may be
+    /// waiting for the service to speak first. It becomes `None` once bytes arrive or the service
+    /// has been checked for a greeting.
     silent_since: Option<Instant>,
     has_continued: bool,
 }
 
-/// The listeners that stand for the services of one instance.
+/// Intercepts the connections of one program instance to its local services. Plain HTTP requests
+/// are collected in `calls`, and any other traffic is passed through to the service.
 #[derive(Debug, Default)]
 pub(crate) struct Relay {
     listeners: Vec<(PrivateListener, Arc<Service>)>,
@@ -128,15 +134,18 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts to listen for those `services` that may get calls, and returns the routes to all.
+    /// Opens a listener for each of the `services` whose HTTP requests are to be intercepted. Also
+    /// returns the supervisor's routes for all `services`, including those that the program reaches
+    /// directly.
     pub(crate) fn listen(services: &[Arc<Service>]) -> io::Result<(Relay, Vec<Route>)> {
         let mut relay = Relay::default();
         let mut routes = Vec::new();
         for service in services {
             let mut address = None;
             if service.is_relayed() {
-                // A program need not wait for the response to a call. Another user gains nothing by
-                // that, since the service itself is open to everyone.
+                // A program may send a request and close the connection without waiting for the
+                // response, after which its owner cannot be checked. Accepting it is safe, because
+                // another user could connect to the service directly anyway.
                 let listener = PrivateListener::bind(0)?.admitting_closed_peers();
                 listener.set_nonblocking()?;
                 address = Some(listener.address());
@@ -153,7 +162,8 @@ impl Relay {
             .map(|(listener, _)| PollFd::new(listener, PollFlags::IN))
     }
 
-    /// Returns whether the program may be waiting for bytes that the caller does not send.
+    /// Returns whether the program may be waiting for bytes directly from a service, which the
+    /// caller does not control.
     pub(crate) fn may_be_awaited(&self) -> bool {
         !self.unscheduled.is_empty() || self.incoming.values().any(|c| c.silent_since.is_some())
     }
@@ -226,7 +236,8 @@ impl Relay {
         }
     }
 
-    /// Joins a connection to its service. If that fails, the program finds it closed.
+    /// Stops intercepting a connection, and passes its traffic through to the service on
+    /// `upstream`. If that fails, the program finds its connection closed.
     fn pass_through(
         &mut self,
         id: ConnectionId,

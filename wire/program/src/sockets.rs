@@ -15,7 +15,8 @@ use crate::{Activity, ConnectionId, Endpoint, PrivateListener, WireProtocol};
 /// The most that one call reads from a stream, so that an endless writer cannot block the caller.
 const READ_LIMIT_BYTES: u64 = 1 << 20;
 
-/// The state of a program's connections, from least to most significant.
+/// Whether data is pending on a program's connections. The variants are ordered so that `max` gives
+/// the state of several connections together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Backlog {
     Empty,

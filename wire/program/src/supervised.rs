@@ -1,4 +1,5 @@
-//! A program that is not observed, but must not reach other servers or outlive this process.
+//! A program whose statements Rowlock does not schedule, such as the command of `rowlock serve`. It
+//! still must not reach other servers or outlive this process.
 
 use std::process::{Command, ExitStatus};
 
@@ -50,7 +51,8 @@ impl Supervised {
     }
 
     /// Starts `command` without changing its process group or its output, so that it can use the
-    /// terminal. It is then found only where `/proc` exists, if this process is killed.
+    /// terminal. If this process is killed, the watchdog can then find and kill the command only on
+    /// a system that has `/proc`.
     ///
     /// # Errors
     /// As for [`Program::start`].
@@ -67,8 +69,9 @@ impl Supervised {
         Process::launch(command, config, Events::create(None)?).map(Supervised)
     }
 
-    /// Returns the exit status of the first process, or `None` while it runs. The program may block
-    /// on its output until the next call.
+    /// Returns the exit status of the first process, or `None` while it runs. This also reads the
+    /// program's output. Call it regularly, because the program blocks when its output pipe is
+    /// full.
     ///
     /// # Errors
     /// As for [`Instance::poll`](crate::Instance::poll).

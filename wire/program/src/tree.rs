@@ -13,16 +13,18 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The leader of a process group and its descendants.
 ///
-/// A process belongs to the tree if it is in the group, if its parent belongs to the tree, or if
-/// it has inherited the marker. Without `/proc`, only the group is known.
+/// A process belongs to the tree if it is in the group, if its parent belongs to the tree, or if it
+/// has inherited the environment variable in `marker`. Without `/proc`, only the group is known.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
     leader: Pid,
     /// An entry in the leader's environment that no other tree has.
     marker: String,
-    /// The start time of each live member.
+    /// The start time of each live process in the tree, by its ID. The start time reveals when an
+    /// ID has been reused.
     members: BTreeMap<i32, u64>,
-    /// Processes that need not be examined again.
+    /// The IDs of the processes that are known to be dead or outside the tree, and so need not be
+    /// examined again.
     ignored: BTreeSet<i32>,
 }
 
@@ -40,7 +42,8 @@ impl Tree {
         self.leader
     }
 
-    /// Updates the members. Returns whether they have changed, or may have.
+    /// Updates the set of processes in the tree from `/proc`. Returns whether that set has changed,
+    /// or may have.
     pub(crate) fn refresh(&mut self) -> bool {
         if !procfs::is_available() {
             return false;

@@ -1,15 +1,17 @@
 //! Recognizes the numbers that a program computes from its wall clock.
 
-/// The greatest distance from the clock at which a value is taken for a reading of it, in microseconds:
-/// one day, which covers a local time without a zone.
+/// A value counts as a reading of the current time if it is within this many microseconds of the
+/// clock. The distance is one day, so that it also covers a local time that was stored without its
+/// time zone.
 pub const MAX_DISTANCE_MICROS: u64 = 86_400_000_000;
 
 /// A number that counts seconds, milliseconds, microseconds or nanoseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct UnixTime {
-    /// The time in microseconds since then.
+    /// The time in microseconds since 1970-01-01 UTC.
     pub micros: f64,
-    /// How many of its units a second has.
+    /// The unit of the original number, as units per second. For example, this is 1,000 if the
+    /// number counted milliseconds.
     pub units_per_second: i64,
 }
 

@@ -1,4 +1,5 @@
-//! A fork server that has prepared for its programs, under the same restrictions as they have.
+//! A fork server that has already done the startup work of its programs, under the same confinement
+//! as they have.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -26,12 +27,13 @@ pub struct WarmForkServer {
 }
 
 impl WarmForkServer {
-    /// Calls `function` in the fork server at `socket`, without a database. The function prepares,
-    /// listens at the path in `ROWLOCK_FORK_SERVER`, and then reports an event.
+    /// Makes the fork server at `socket` fork and call `function`, without a database. The function
+    /// does the startup work, listens at the path in `ROWLOCK_FORK_SERVER`, and then writes a line
+    /// to the event pipe to say that it is ready.
     ///
-    /// Returns `None` if the function fails, if `should_stop` returns true first, or if the preparation
-    /// was denied something. Each program must then prepare by itself, with its own database and
-    /// services.
+    /// Returns `None` if the function fails or takes too long, if `should_stop` returns true first,
+    /// or if the function was denied something such as a connection. Each program must then do its
+    /// startup work itself, with its own database and services.
     ///
     /// # Errors
     /// As for [`Program::start`](crate::Program::start).
@@ -86,7 +88,9 @@ impl WarmForkServer {
     }
 }
 
-/// Returns whether a process was denied something that a program might be allowed.
+/// Returns whether the process was denied something during the startup work that could matter, such
+/// as a connection or a DNS query. An actual program might be allowed that, because it has a
+/// database and services.
 fn was_denied(process: &Process) -> bool {
     let denials = process.denials();
     denials

@@ -21,7 +21,10 @@ use crate::tree::Tree;
 /// The environment variable by which descendants that left the process group are recognized.
 const MARKER_VARIABLE: &str = "ROWLOCK_INSTANCE";
 
-/// `$1` is the prefix that all markers of this process share, and `$2` that of its directories.
+/// The shell script that kills the remaining programs, and removes their directories, when this
+/// process ends. `$1` is the prefix of the `ROWLOCK_INSTANCE=...` entry in the environment of every
+/// program that this process has started. `$2` is the prefix of the paths of its temporary
+/// directories.
 ///
 /// One scan of `/proc` can miss a process that was forked after the list was read, or whose
 /// environment reads as empty because it is in the middle of `execve`. The shell therefore stops
@@ -69,7 +72,9 @@ impl Registry {
         REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the list to the shell, starting one if there is none or if it was killed.
+    /// Sends the list of live process groups to the watchdog shell, after starting that shell if
+    /// there is none or if it was killed. `is_starting` says that a program is about to start whose
+    /// group is not known yet.
     fn publish(&mut self, is_starting: bool) -> io::Result<()> {
         let group = |tree: &Tree| format!("{} ", tree.leader().as_raw_nonzero());
         let mut line: String = self.trees.iter().map(group).collect();
@@ -116,8 +121,9 @@ pub fn temporary_directory() -> io::Result<TempDir> {
     builder.tempdir()
 }
 
-/// Starts the leader of a new process group under the watchdog's protection. `start` gets the name
-/// and value of a variable to put into its environment. Calls of `start` never overlap.
+/// Calls `start`, which starts the leader of a new process group, and registers that group to be
+/// killed if this process dies. `start` gets the name and the value of a variable that it must put
+/// into the environment of the new process. Calls of `start` never overlap.
 pub(crate) fn register<T>(
     start: impl FnOnce(&str, &str) -> Result<(T, Pid), ProgramError>,
 ) -> Result<(T, Tree), ProgramError> {
@@ -135,7 +141,8 @@ pub(crate) fn register<T>(
     result
 }
 
-/// Forgets a tree that has ended. Returns `false` if `kill_all` had already removed it.
+/// Removes the process group of `leader`, which has ended, from the groups that the watchdog would
+/// kill. Returns `false` if `kill_all` had already removed it.
 pub(crate) fn unregister(leader: Pid) -> bool {
     let mut registry = Registry::lock();
     let count = registry.trees.len();

@@ -95,7 +95,8 @@ fn echo_and_fail() {
     std::process::exit(3);
 }
 
-/// Starts a family of processes, reports their IDs, and then ends as `ending` says.
+/// Starts a shell with several descendants, and writes their IDs to the file in `PID_FILE`. It then
+/// calls `kill_all` if `ending` is "kill_all", and otherwise kills itself with `SIGKILL`.
 fn supervise(ending: &str) {
     let (mut instance, pids) = start_family();
     fs::write(env::var("PID_FILE").unwrap(), pids.join(" ")).unwrap();
@@ -109,7 +110,8 @@ fn supervise(ending: &str) {
     }
 }
 
-/// Plays a role if `ROLE` is set, and otherwise checks that a role ends when its connection does.
+/// If `ROLE` is set, acts as the child program that it names, for another test. Otherwise checks
+/// that such a program exits when its connection is closed.
 #[test]
 fn program_roles() {
     match env::var("ROLE").as_deref() {

@@ -3,16 +3,17 @@
 //!
 //! A seccomp filter stops the program at the system calls that concern these, and a thread of this
 //! process answers them through ptrace(2). The vDSO is hidden, so that reading a clock is a system
-//! call. A timed wait becomes an endless one, which [`Supervisor::expire_next`] interrupts. This
-//! works for any language, and for static executables.
+//! call. A wait with a timeout is turned into a wait without one, which [`Supervisor::expire_next`]
+//! interrupts when the timeout is to expire. This works for any language, and for static
+//! executables.
 //!
 //! Supervision needs Linux on x86-64; see [`is_available`]. It is not a security boundary.
 //!
 //! # Safety
 //!
-//! This is the only crate of Rowlock with `unsafe` code, and all of that is in the module `sys`.
-//! The memory of a program is accessed only through system calls that validate the addresses, so
-//! nothing that a program does can affect the memory of this process.
+//! All `unsafe` code of this crate is in the module `sys`. The memory of a program is accessed only
+//! through system calls that validate the addresses, so nothing that a program does can affect the
+//! memory of this process.
 
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 #[path = "linux/mod.rs"]
@@ -41,22 +42,30 @@ const DNS_PORT: u16 = 53;
 pub struct Config {
     /// The virtual environment, or `None` to leave clocks, randomness and process IDs alone.
     pub environment: Option<Environment>,
-    /// Whether timers and the monotonic clock are virtual although there is no `environment`. The wall
-    /// clock, randomness, process IDs and the order of threads stay real, which takes far fewer stops.
+    /// Whether timers and the monotonic clock are virtual even if `environment` is `None`. The wall
+    /// clock, randomness, process IDs and the order of threads then stay real, so the supervisor
+    /// has to intercept far fewer system calls.
     pub has_virtual_timers: bool,
     /// Where the program may connect to, or `None` to allow everything without keeping track.
     pub network: Option<Network>,
-    /// The files that it sees, or `None` to let it change the real ones and signal any process.
+    /// The program's private view of the file system. With `None`, the program can change the real
+    /// files and send signals to any process.
     pub view: Option<Arc<View>>,
-    /// The SQLite database whose locks are scheduled, and the program's index among those that share it. The
-    /// executable of such a program must exist, because its process cannot report a failure to execute it.
+    /// The SQLite database whose file locks Rowlock schedules, and the index of this program among
+    /// the programs that share the database.
+    ///
+    /// If this is set, the executable must exist. A child process reports a failed `exec` to its
+    /// parent with `write`, and the seccomp filter for SQLite makes `write` fail until supervision
+    /// has begun.
     pub sqlite: Option<(sqlite::ScheduledFile, usize)>,
-    /// The pipe to which the program reports events. A program on SQLite stops before each write to it.
+    /// The pipe to which the program writes its events, which are lines such as `job 7 handled`. A
+    /// program on SQLite is paused before each write to this pipe, so that other programs can run
+    /// first.
     pub event_pipe: Option<PathBuf>,
 }
 
 impl Config {
-    /// Returns whether it asks for nothing, so that a program needs no supervisor.
+    /// Returns whether no feature is enabled, in which case the program needs no supervisor.
     pub fn is_empty(&self) -> bool {
         self.environment.is_none()
             && !self.has_virtual_timers
@@ -71,43 +80,56 @@ impl Config {
 pub struct ViewConfig<'a> {
     /// The program's working directory, near which it is most likely to write.
     pub working_directory: &'a Path,
-    /// The directories in which changes are real. The supervisor may create files in the first.
+    /// The directories in which a program changes the real files instead of private copies. The
+    /// supervisor may create files of its own in the first of these directories.
     pub own_directories: &'a [PathBuf],
     /// A directory within one of `own_directories` whose changes [`View::roll_back`] undoes too.
     pub temporary_directory: &'a Path,
-    /// An empty directory that outlives the view and its [`Layer`]. It stays empty outside the view.
+    /// An empty directory on which the view mounts the in-memory file system that stores its
+    /// changes. It must outlive the view and the view's [`Layer`]. Processes outside the view do
+    /// not see that mount.
     pub mount_point: &'a Path,
-    /// The changes with which the view begins.
+    /// The file changes of an earlier view, which this view shows on top of the real files from the
+    /// start.
     pub base: Option<&'a Layer>,
-    /// Whether the view has a [`layer`](View::layer).
+    /// Whether the changes made in this view are kept, so that [`View::layer`] can return them as
+    /// the `base` of a later view.
     pub keeps_changes: bool,
 }
 
 /// The addresses that a program may connect to. It may also connect to itself.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    /// Rowlock's server.
+    /// The address of the database server that Rowlock provides for the program.
     pub server: Option<Address>,
-    /// The services. The first route for an address applies.
+    /// The other services that the program may use, such as a cache or a mail server. If several
+    /// routes have the same address, the first one applies.
     pub routes: Vec<Route>,
-    /// Whether it may ask name servers.
+    /// Whether the program may send DNS queries.
     pub allows_lookups: bool,
-    /// Whether it may connect to all other addresses too.
+    /// Whether the program may also connect to any address that is not listed here.
     pub allows_all: bool,
-    /// The local TCP ports that stand for others, each with the port of 127.0.0.1 at which this process
-    /// listens in its place. They take precedence over `routes`, and nothing reaches the real ones.
+    /// The local TCP ports that are redirected. In each pair, the first port is the one to which
+    /// the program connects, and the second is the port of 127.0.0.1 at which Rowlock accepts that
+    /// connection instead. For example, `(5432, 40001)` keeps a program with a hard-coded database
+    /// port away from the user's own PostgreSQL server. Aliases take precedence over `routes`.
     pub aliases: Vec<(u16, u16)>,
-    /// Where it listens, if it is a server that must not collide with other instances.
+    /// The ports for a program that is a server. If this is set, the ports that the program binds
+    /// are replaced, so that several instances of it can run at the same time.
     pub listening: Option<Listening>,
 }
 
-/// The TCP ports of a server. Any other port that it asks for is replaced with a free one, and so is that
-/// port in its connections to itself. See [`Usage::moved_ports`].
+/// The TCP ports of a program that is a server.
+///
+/// If the server binds a port that is not named here, it gets a free port instead, so that several
+/// instances can run at once. Its own connections to the port that it asked for are redirected
+/// accordingly. See [`Usage::moved_ports`].
 #[derive(Clone, Copy, Debug)]
 pub struct Listening {
-    /// The port that has been reserved for it.
+    /// The port that Rowlock has reserved for this instance of the server.
     pub port: u16,
-    /// The port that it is known to ask for instead, which is replaced with the reserved one.
+    /// A hard-coded port, such as 3000, that the server is known to bind instead of the reserved
+    /// `port`. When the server binds it, it gets the reserved port.
     pub fixed_port: Option<u16>,
 }
 
@@ -116,9 +138,10 @@ pub struct Listening {
 pub struct Route {
     /// The address as the program gives it.
     pub address: Address,
-    /// The IPv4 address to which its TCP connections lead instead, if any.
+    /// The IPv4 address to which the program's TCP connections to `address` are redirected, if any.
     pub redirect: Option<SocketAddr>,
-    /// Whether to leave its connections out of [`Usage::services`].
+    /// Whether the user has asked to ignore this service. Connections to it are then allowed, but
+    /// are not listed in [`Usage::services`].
     pub is_ignored: bool,
 }
 
@@ -157,27 +180,31 @@ pub enum Target {
     IpcObject,
 }
 
-/// An attempt that was denied.
+/// A program's attempt to reach or to change something outside its sandbox, which the supervisor
+/// denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// What it was aimed at.
+    /// The socket, file, process or IPC object that the program tried to reach or to change.
     pub target: Target,
-    /// Whether the program's work is likely to depend on it. That is so for a connection to a service,
-    /// and for a change after [`Supervisor::begin_work`]. It is not so for a datagram, a name lookup,
-    /// or a socket that does not exist.
+    /// Whether the program's work is likely to depend on the denied operation.
+    ///
+    /// This is true for a connection to a service, and for a change that was attempted after
+    /// [`Supervisor::begin_work`]. It is false for failures that programs routinely tolerate: a
+    /// datagram, a DNS query, or a connection to a Unix socket that does not exist.
     pub is_essential: bool,
-    /// Whether it was denied only because the system forbids user namespaces.
+    /// Whether the attempt was denied only because the system forbids user namespaces.
     pub needs_namespaces: bool,
 }
 
 impl Attempt {
-    /// Returns whether it was a request to a name server.
+    /// Returns whether the denied attempt was a DNS query.
     pub fn is_lookup(&self) -> bool {
         matches!(self.target, Target::Socket(Address::Ip(to)) if to.port() == DNS_PORT)
     }
 }
 
-/// The initial state of a virtual environment.
+/// The initial state of a virtual environment, in which the supervisor controls a program's random
+/// numbers, its process IDs, the order of its threads and, optionally, its clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Environment {
     /// Determines the random bytes and the process IDs.
@@ -191,19 +218,23 @@ pub struct Environment {
 /// What a program has done so far, or tried to do, that reaches beyond its own processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Whether it has connected or sent to an IP address at which neither it nor this process
-    /// listens, so that a response can arrive at any time.
+    /// Whether the program has connected or sent data to a socket that belongs neither to the
+    /// program nor to Rowlock. A response can then arrive at any time, even while the program seems
+    /// idle.
     pub has_peers: bool,
-    /// The distinct services that it has connected to, other than through this process, in order.
+    /// The distinct services to which the program has connected directly, and not through Rowlock,
+    /// in the order of first use.
     pub services: Vec<Address>,
     /// The distinct attempts that were denied, in order.
     pub denied: Vec<Attempt>,
-    /// The first file that it has changed since [`Supervisor::begin_work`], other than by appending.
-    /// Another process in the same view could notice that.
+    /// The first file that the program has changed since [`Supervisor::begin_work`]. Appending, as
+    /// to a log, does not count. Another process that shares the program's [`View`] could notice
+    /// such a change.
     pub changed_file: Option<PathBuf>,
-    /// Whether it has locked a file since then.
+    /// Whether the program has locked a file since [`Supervisor::begin_work`].
     pub has_locked_file: bool,
-    /// The fixed TCP ports that it has bound as a [server](Listening), each with the one that it has got.
+    /// For a [server](Listening), maps each hard-coded TCP port that it asked to bind to the port
+    /// that it got instead.
     pub moved_ports: BTreeMap<u16, u16>,
 }
 

@@ -3,7 +3,7 @@
 //! Two invariants cover them. Code that runs between `fork` and `exec` makes only system calls: it
 //! does not allocate or take a lock, which another thread may have held at the `fork`. And a raw
 //! system call gets only integers, or pointers to local variables that outlive the call. The one
-//! exception is `in_helper_process`, which explains itself.
+//! exception is `in_helper_process`, whose own comment explains why it is sound.
 
 #![expect(unsafe_code, reason = "see the module documentation")]
 
@@ -61,7 +61,8 @@ mod linux {
     /// `_IOW('T', 0, __u64)` in `linux/timerfd.h`.
     const TFD_IOC_SET_TICKS: libc::Ioctl = 0x4008_5400;
 
-    /// The time that an interrupt is given to wake the reader of a timerfd.
+    /// How long to wait for the kernel's timer interrupt to wake the reader of a timerfd, after
+    /// that timerfd has been set to expire at once.
     const INTERRUPT_DELAY: Duration = Duration::from_millis(2);
 
     /// The signal that wakes a tracer. It is ignored by default, so a stray one does no harm.
@@ -221,9 +222,11 @@ mod linux {
     /// Makes the process that `command` starts a tracee of the starting thread, under `filter`.
     pub(crate) fn trace_on_exec(command: &mut Command, filter: BpfProgram) {
         let prepare = move || -> io::Result<()> {
-            // This covers the time until `PTRACE_O_EXITKILL` is set.
+            // Until `PTRACE_O_EXITKILL` is set, this makes sure that the child dies with its
+            // tracer.
             prctl::set_pdeathsig(Signal::SIGKILL)?;
-            // Some containers forbid this, and few programs depend on their addresses.
+            // Ignore a failure. Some containers forbid turning off address randomization, and the
+            // behavior of few programs depends on their memory addresses.
             let _ = personality::set(Persona::ADDR_NO_RANDOMIZE);
             ptrace::traceme()?;
             seccompiler::apply_filter(&filter).map_err(|_| io::Error::last_os_error())
@@ -233,8 +236,9 @@ mod linux {
         unsafe { command.pre_exec(prepare) };
     }
 
-    /// Waits for a tracee of the calling thread, and returns its wait status. `nix` would lose the
-    /// stops for real-time signals.
+    /// Waits for a tracee of the calling thread to stop or exit, and returns its ID and its raw
+    /// wait status. The `waitpid` of `nix` cannot represent a stop for a real-time signal, and
+    /// would lose it.
     pub(crate) fn wait_for_tracee() -> nix::Result<(Pid, i32)> {
         let mut status = 0;
         // SAFETY: `status` outlives the call.

@@ -72,7 +72,8 @@ pub(crate) enum Parsed {
     Incomplete,
     /// The program sends the body once it has received the status 100.
     AwaitsContinue,
-    /// They belong to another protocol, or ask to switch to one.
+    /// The bytes are not an HTTP request that Rowlock can handle. They belong to another protocol,
+    /// ask to switch to one, or exceed the size limit.
     Other,
 }
 
@@ -145,7 +146,8 @@ impl Call {
         }
     }
 
-    /// Returns it in the form that can be sent to a program, unless it is not text.
+    /// Converts the call to a request that Rowlock can send again. Returns `None` if its body or
+    /// the value of a header is not UTF-8.
     pub(super) fn to_request(&self) -> Option<HttpRequest> {
         let text = |bytes: &[u8]| str::from_utf8(bytes).ok().map(str::to_owned);
         let headers = self.message.headers.iter();
@@ -163,7 +165,8 @@ impl Call {
         self.service.name.to_string()
     }
 
-    /// Returns whether the call is an event, which it is unless its method is `GET`.
+    /// Returns whether the call counts as an event, which is an effect outside the database that
+    /// properties can check. Every call does, unless its method is `GET`.
     pub fn is_event(&self) -> bool {
         self.method != "GET"
     }
@@ -182,8 +185,8 @@ impl Call {
         }
     }
 
-    /// Returns the method, the path and the body on one line. It identifies the call, so its secrets
-    /// are not masked until it is shown.
+    /// Returns the method, the path and the body on one line. This line is used to compare calls,
+    /// so secrets in it are not masked. They must be masked when it is shown.
     pub fn line(&self) -> String {
         let bytes = &self.message.body;
         let binary = || format!("({} bytes, {:04x})", bytes.len(), checksum(bytes));
@@ -196,8 +199,8 @@ impl Call {
     /// Sends the request to the service, and waits up to `timeout` for the response.
     ///
     /// # Errors
-    /// Fails if the service cannot be reached, or gives no valid response in time. The error is the
-    /// predicate of a sentence about the program.
+    /// Fails if the service cannot be reached, or gives no valid response in time. The error is a
+    /// phrase that follows the program's name, and starts with "got no response from the service".
     pub fn send(&self, timeout: Duration) -> Result<CallResponse, String> {
         self.exchange(timeout).map_err(|error| {
             let reason = match error.kind() {

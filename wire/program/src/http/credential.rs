@@ -42,7 +42,9 @@ pub(super) fn find(cookies: &[String], body: &[u8]) -> Vec<Credential> {
     all
 }
 
-/// Adds the strings in nested objects. An array holds the data that was asked for.
+/// Adds the strings in a JSON value and in its nested objects, each named by its JSON pointer.
+/// Arrays are skipped, because they usually contain the records that the client asked for, and not
+/// credentials.
 fn add_strings(json: Value, name: String, all: &mut Vec<Credential>) {
     match json {
         Value::String(value) => all.push(Credential { name, value }),

@@ -20,7 +20,9 @@ const servers = new Map()
 // Bound here, since tests replace them by mocks.
 const { createServer, request: sendRequest } = http
 
-// The application's own calls, as to a stub of a payment service, belong to the request that it handles.
+// Marks the code that runs while a server handles a request. An HTTP call that the application
+// makes then, as to a stub of a payment service, is part of that request, and must not be recorded
+// as another one.
 const handling = new AsyncLocalStorage()
 const { emit, listen } = http.Server.prototype
 http.Server.prototype.emit = function (event, ...values) {
@@ -30,7 +32,8 @@ http.Server.prototype.emit = function (event, ...values) {
 
 http.Server.prototype.listen = function (...parameters) {
   attempt(() => {
-    // An application that listens at PORT when it is imported would find the proxy there.
+    // If the application listens at PORT when it is imported, it would collide with the proxy,
+    // which has that port. So it gets a free port instead.
     const [first] = parameters
     servers.set(this, Number(first?.port ?? first))
     if (servers.get(this) === PROXY_PORT) {
@@ -57,7 +60,8 @@ function chooseRoute(socket, parameters) {
   const isWanted = ([server, asked]) => [server.address()?.port, asked].some((port) => port === Number(options?.port))
   const own = [...servers].find(isWanted)?.[0].address()
   if (!own || !LOCAL_HOSTS.has(options.host ?? 'localhost')) {
-    // This tells the statements of a request from those of the workers that run other tests.
+    // This may be a connection to the database. Reporting its port lets the scan attribute its
+    // statements to this test worker, and not to the workers that run other tests at the same time.
     const reportPort = () => socket.localPort && report('connection', { port: socket.localPort })
     socket.prependOnceListener('connect', () => attempt(reportPort))
     return undefined
@@ -69,7 +73,8 @@ function chooseRoute(socket, parameters) {
   }
 }
 
-// A test may inject a malformed request on purpose.
+// Returns whether a request from Fastify's `inject` can be sent over a real connection. A test may
+// inject a malformed request on purpose, such as one with an invalid header or a wrong length.
 function isSendable({ headers, _lightMyRequest: { payload } }) {
   const length = payload?.pipe ? undefined : Buffer.byteLength(payload ?? '')
   return (
@@ -94,14 +99,16 @@ function findSocket(localPort, remotePort) {
   }
 }
 
-// Returns whether this user owns the other end of a connection, or the system does not tell, like macOS.
-// It follows the rule of `PrivateListener`. The only expected client is the proxy.
+// Returns whether the current user owns the other end of a connection. It also returns true on a
+// system that does not report the owners of sockets, such as macOS. This is the same rule as in
+// `PrivateListener` in listener.rs. The only expected client is the proxy.
 function isOwnUser({ remoteAddress, remotePort, localPort }) {
   if (remoteAddress !== '127.0.0.1') return false
   try {
     const client = findSocket(remotePort, localPort)
     if (client) return client.isOpen && client.user === process.geteuid()
-    // A system that tells also lists the listener.
+    // The socket is not in the table. Accept it only if the table is empty, because a system that
+    // does report its sockets would at least list the listener.
     return !readFileSync('/proc/net/tcp', 'latin1').trim().includes('\n')
   } catch (error) {
     if (error.code === 'ENOENT') return true
@@ -110,13 +117,15 @@ function isOwnUser({ remoteAddress, remotePort, localPort }) {
   }
 }
 
-// Fastify's `inject` imitates a request without a connection. It is sent again over a real one.
+// Fastify's `inject` simulates a request without a connection, which the proxy would not see. So
+// this hook intercepts each injected request, and sends it over a real connection instead.
 diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
   const onRequest = ({ raw }, reply, next) => {
     const isWanted = attempt(() => raw._lightMyRequest && !handling.getStore() && isSendable(raw))
     const server = isWanted && attempt(createInjectionServer, fastify, raw)
     if (!server) return next()
-    // Until `resend` has taken over the reply, Fastify can still handle the imitation itself.
+    // If something fails before `resend` has taken over the reply, Fastify can still handle the
+    // injected request in the usual way.
     once(server, 'listening').then(() => resend(server, raw, reply)).catch((error) => {
       reportError(error)
       server.close()
@@ -145,7 +154,8 @@ function createInjectionServer(fastify, raw) {
   return server.listen(0, '127.0.0.1')
 }
 
-// Sends an injected request to that server, and gives the test its response.
+// Sends an injected request to the `server` from `createInjectionServer`, and passes the response
+// to the test as the reply to its injection.
 function resend(server, raw, reply) {
   const { method, url, originalUrl: path = url } = raw
   const headers = { ...raw.headers }
@@ -212,7 +222,9 @@ function endCall(response) {
 }
 
 function observeRequests(Request) {
-  // A promise looks for `then` in its value. Unlike a getter, this does not make the property exist.
+  // When a promise is resolved with a `Response`, it reads the property `then` of that value, which
+  // shows that the response is being returned. A proxy in the prototype chain sees that read.
+  // Unlike a getter, it does not make the property exist.
   const get = (target, key, receiver) => {
     if (key === 'then') attempt(endCall, receiver)
     return Reflect.get(target, key, receiver)
@@ -228,7 +240,8 @@ function observeRequests(Request) {
   return observed
 }
 
-// Node.js loads the Fetch API when it is first used, which takes a while.
+// Node.js loads the Fetch API when it is first used, which is slow. So `Request` is wrapped only
+// when the program first accesses it.
 const original = Object.getOwnPropertyDescriptor(globalThis, 'Request')
 if (original?.configurable) {
   const set = (value) => {

@@ -1,7 +1,8 @@
 //! The file in which `detour.cjs` and `routes.cjs` report what the proxy cannot see, as one JSON object in each line.
 //!
-//! A process appends to it synchronously. So a reader that has received a statement finds everything
-//! that preceded it.
+//! A process appends to the file synchronously. So by the time that Rowlock receives a SQL
+//! statement from that process, the file has every entry that the process reported before sending
+//! it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -21,8 +22,9 @@ use crate::procfs::{self, ThreadId};
 pub struct Worker(pub(super) String);
 
 impl Worker {
-    /// Returns how often its threads have been scheduled, if they are known to be asleep. They have slept
-    /// throughout if two calls return the same number.
+    /// Returns the total number of context switches of the worker's threads, or `None` unless all
+    /// of them are known to be asleep. If two calls return the same number, the worker has not run
+    /// in between.
     pub fn switches_if_asleep(&self) -> Option<u64> {
         let mut ids = self.0.split('.').map(str::parse);
         let pid = ids.next()?.ok()?;
@@ -45,21 +47,23 @@ impl Worker {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Entry {
-    /// It has opened a TCP connection.
+    /// The worker has opened a TCP connection, for example to the database.
     Connection {
         /// The worker.
         worker: Worker,
-        /// The port of its own end.
+        /// The local port of the connection, at the worker's end.
         port: u16,
     },
-    /// It has created a `Request`, which may be for a call.
+    /// The worker has created a `Request` of the Fetch API. A test may be about to pass it directly
+    /// to the application, without a connection.
     Request {
         /// The worker.
         worker: Worker,
         /// The number of the call within the worker.
         call: u64,
     },
-    /// A call has produced a `Response`. Middleware may still replace that with another.
+    /// The application has returned a `Response` for a `Request` that a test passed to it directly.
+    /// Middleware may still replace that response, in which case another such entry follows.
     Response {
         /// The worker.
         worker: Worker,
@@ -74,12 +78,15 @@ pub enum Entry {
         #[serde(deserialize_with = "reply")]
         reply: Reply,
     },
-    /// Its router has matched a request. A later match of the same request replaces this one. The server
-    /// of the scan reports this too.
+    /// The application's router has matched a request to a route. A later match of the same request
+    /// replaces this one. Both the test processes and the application's server process report these
+    /// entries.
     Route(RouteMatch),
-    /// A hook has failed, so requests may be missing. The test has not noticed.
+    /// One of Rowlock's recording hooks has thrown an error, so requests may be missing from the
+    /// recording. The error was caught, and has not affected the test.
     Error {
-        /// Names the test file, the error and its place.
+        /// A message for the user, with the test file, the error, and the line of the hook that
+        /// threw it.
         message: String,
     },
 }
@@ -96,11 +103,13 @@ pub struct RouteMatch {
     pub pattern: Option<String>,
     /// The name and the decoded value of each parameter of the route, from left to right.
     pub parameters: Vec<(String, String)>,
-    /// The same for the path at which the router is mounted.
+    /// The name and the decoded value of each parameter in the path at which the router is mounted,
+    /// such as `team` in `/teams/:team`.
     pub mount_parameters: Vec<(String, String)>,
 }
 
-/// Reads a request, and has its secrets masked in all output.
+/// Deserializes a request, and registers the secrets in it, so that they are masked in all of
+/// Rowlock's output.
 fn request<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpRequest, D::Error> {
     let (method, path, headers, body) = Deserialize::deserialize(deserializer)?;
     let request = HttpRequest {

@@ -18,7 +18,7 @@ pub(super) fn add_attributes(secrets: &mut Secrets, mut page: &str) {
             chosen.map(|(_, value)| *value)
         };
         let held = values_of(&NAMING).flat_map(|name| values_of(&HOLDING).map(move |v| (name, v)));
-        // Apart from JSON, a text with spaces is a label or a message.
+        // A value with spaces is a label or a message and not a secret, unless it is JSON.
         let is_label = |value: &str| value.contains(' ') && !value.starts_with('{');
         let fields = held.chain(attributes.iter().copied());
         for (name, value) in fields.filter(|(_, value)| !is_label(value)) {
@@ -27,9 +27,9 @@ pub(super) fn add_attributes(secrets: &mut Secrets, mut page: &str) {
     }
 }
 
-/// Returns the names and values of the attributes of the tag that `text` begins with, and the text after
-/// them (HTML Standard, section 13.1.2.3). A masked value is also recognized with its character
-/// references, so these are kept.
+/// Returns the names and values of the attributes of the tag that `text` begins with, and the text
+/// after them (HTML Standard, section 13.1.2.3). Character references such as `&amp;` are not
+/// decoded, because the masking also recognizes a secret in that form.
 fn attributes(mut text: &str) -> (Vec<(&str, &str)>, &str) {
     let mut attributes = Vec::new();
     while let Some(at) = text

@@ -21,10 +21,11 @@ use self::port::Port;
 use crate::sockets::Sockets;
 use crate::{Activity, ConnectionId, Exit};
 
-/// How far a server has come with its requests.
+/// The progress of an HTTP server under test through the requests that Rowlock has for it. A
+/// request is identified by its title, such as `POST /orders`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerState {
-    /// Whether it has accepted a connection.
+    /// Whether the server has accepted a connection.
     pub is_listening: bool,
     /// The titles of the requests that have not been sent, without duplicates.
     pub unsent: Vec<Arc<str>>,
@@ -35,20 +36,23 @@ pub struct ServerState {
 }
 
 impl ServerState {
-    /// Returns the titles of the requests that can arrive next at the idle server. `is_held` is
-    /// whether it waits for something that the caller schedules, such as a reply of the database.
+    /// Returns the titles of the requests that may be sent next to the server, which must be idle.
+    /// The result is empty if no request may be sent now. `is_held` says whether the server is
+    /// waiting for something that the caller controls, such as a reply from the database.
     pub fn arrivals(&self, is_held: bool) -> &[Arc<str>] {
         let is_ready = if is_held {
-            // The queries that a server makes while it starts precede the first request.
+            // If no request has been sent yet, the server is waiting for a query of its startup,
+            // which must finish first.
             self.sent > 0
         } else {
-            // Otherwise a handler is asleep, and would wake up at an arbitrary moment.
+            // If a request is in progress, its handler is sleeping on a timer. It would wake up at
+            // an arbitrary moment during the new request, so wait for its response.
             self.is_unoccupied()
         };
         if is_ready { &self.unsent } else { &[] }
     }
 
-    /// Returns whether it listens and has no request in progress.
+    /// Returns whether the server listens and has no request in progress.
     pub fn is_unoccupied(&self) -> bool {
         self.is_listening && self.in_progress.is_empty()
     }
@@ -119,7 +123,8 @@ impl Client {
         self.last_response.clear();
     }
 
-    /// Returns the credentials in the last response.
+    /// Returns the cookies and JSON strings in the last response that a client might send back in
+    /// later requests, such as a session ID or a token.
     pub(crate) fn credentials(&self) -> Vec<Credential> {
         let message = response::message(&self.last_response, false, true);
         message.map_or(Vec::new(), |message| message.credentials())
@@ -150,8 +155,9 @@ impl Client {
         !self.failures.is_empty()
     }
 
-    /// Tries to connect to a server that has not been listening. Returns whether it now is, in
-    /// which case the attempt has woken it up.
+    /// Checks whether the server has begun to listen, by connecting to it. Returns `true` only the
+    /// first time that this succeeds. The connection wakes the server, so it is then no longer
+    /// idle.
     pub(crate) fn try_connect(&mut self) -> bool {
         let has_started = !self.is_listening && self.port.connect().is_ok();
         self.is_listening |= has_started;
@@ -214,7 +220,9 @@ impl Client {
         Some(self.complete(response))
     }
 
-    /// Returns how the server has ended, given how its process has.
+    /// Returns the outcome to report for the server, given how its process has exited. Even a
+    /// successful exit is a failure if the server never listened, or if some requests have not been
+    /// sent.
     pub(crate) fn end(&mut self, process: Exit) -> Exit {
         let cause = process.failure().unwrap_or("exit status 0".to_owned());
         let exit = match self.failures.iter().min() {
@@ -238,7 +246,9 @@ impl Client {
             return String::new();
         }
         let mut log = output.get(self.banner_bytes..).unwrap_or(output).to_owned();
-        // Without its numbers, a secret would not be recognized. Its tag can differ between runs.
+        // Mask secrets first, because they would not be recognized once their numbers are replaced.
+        // Use the plain mask, because the tag that normally identifies a masked secret can differ
+        // between runs.
         for secret in redact::known().find(&log).into_iter().rev() {
             log.replace_range(secret.range, redact::MASK);
         }

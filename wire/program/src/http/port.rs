@@ -19,13 +19,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) number: u16,
-    /// The UDP port with the same number, which excludes others without hindering the server.
+    /// A socket on the UDP port with the same number, which acts as a lock. Other Rowlock processes
+    /// cannot bind it, and so skip this number, while the server can still bind the TCP port.
     _lock: UdpSocket,
 }
 
 impl Port {
     pub(super) fn reserve() -> io::Result<Port> {
-        // A port that was used recently is likely to have connections in TIME_WAIT.
+        // Continue after the last port that was tried, because a recently used port is likely to
+        // have connections in TIME_WAIT.
         static TRIED: AtomicUsize = AtomicUsize::new(0);
         let first = std::process::id() as usize % PORTS.len() * 101;
         let mut result = Err(io::ErrorKind::AddrInUse.into());
@@ -41,7 +43,8 @@ impl Port {
 
     fn lock(number: u16) -> io::Result<Port> {
         let lock = UdpSocket::bind(address(number))?;
-        // Unlike `TcpListener`, this does not set `SO_REUSEADDR`, which the server may not set.
+        // Test the TCP port without `SO_REUSEADDR`, which `TcpListener` would set. The server might
+        // not set that option, and must still be able to bind the port.
         Socket::new(Domain::IPV4, Type::STREAM, None)?.bind(&address(number).into())?;
         Ok(Port {
             number,

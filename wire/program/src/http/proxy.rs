@@ -43,7 +43,8 @@ const JOURNAL: &str = "journal";
 
 const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
 
-/// A listener on 127.0.0.1 that stands for a server.
+/// A reverse proxy on 127.0.0.1 in front of the application's HTTP server, with which a scan
+/// records the requests of the tests. It forwards each request only when the caller says so.
 #[derive(Debug)]
 pub struct HttpProxy {
     address: SocketAddr,
@@ -57,13 +58,17 @@ pub struct HttpProxy {
     directory: SharedDirectory,
 }
 
-/// A request that has arrived. The end of its response is withheld until this is dropped.
+/// An HTTP request that has arrived at the proxy, and the handle with which the caller forwards it.
+/// The client does not get the last bytes of the response until this value is dropped, so the
+/// caller can finish recording first.
 pub struct Exchange {
     /// The request, without the headers that concern its transfer.
     pub request: HttpRequest,
-    /// Why `request` has only the method and the path, if that is so.
+    /// The reason why the request could not be recorded in full, such as a body that is not UTF-8.
+    /// If this is set, `request` has only the method and the path.
     pub obstacle: Option<String>,
-    /// The client, if the request goes to a server in its own process.
+    /// The Node.js test process or thread that sent the request, if the request is for a server
+    /// that runs inside that same process, as with supertest.
     pub worker: Option<Worker>,
     permit: Sender<()>,
     ending: Receiver<Result<Reply, String>>,
@@ -72,9 +77,10 @@ pub struct Exchange {
 /// What a recording keeps of a response.
 #[derive(Debug, Default)]
 pub struct Reply {
-    /// Its status.
+    /// The HTTP status code of the response.
     pub status: u16,
-    /// The values in it that later requests may carry.
+    /// The cookies and JSON strings in the response that later requests may send back, such as a
+    /// session ID or a token.
     pub credentials: Vec<Credential>,
 }
 
@@ -171,15 +177,17 @@ impl HttpProxy {
         }
     }
 
-    /// Returns what those processes have reported since the last call. Each has done so before it has
-    /// sent its next statement.
+    /// Returns the entries that the Node.js processes of the tests and of the server have reported
+    /// since the last call. A process writes each entry before it sends its next SQL statement.
     pub fn read_journal(&self) -> Vec<Entry> {
         self.journal.borrow_mut().read()
     }
 
-    /// Forwards to a server that serves HTTP at a port of its own choice, as
-    /// [`Instance::moved_ports`](crate::Instance::moved_ports) has returned it. The later servers of the
-    /// scan get their reserved port in its place.
+    /// Makes the proxy forward to a server that ignores the port that it was given, and binds a
+    /// hard-coded one. `fixed` is that port, and `moved` is the free port that the server got
+    /// instead, as [`Instance::moved_ports`](crate::Instance::moved_ports) returns them.
+    ///
+    /// When later instances of the server in this scan bind `fixed`, they get their reserved port.
     pub fn follow(&self, (fixed, moved): (u16, u16)) {
         self.server_port.store(moved, Ordering::SeqCst);
         if let Some(scanning) = Scanning::current() {
@@ -238,7 +246,9 @@ fn service_at(address: SocketAddr) -> Arc<Service> {
     Service::resolve(&services).remove(0)
 }
 
-/// Reads the destination and the client of a connection if it is a detour.
+/// Reads the line that `detour.cjs` sends first when it reroutes a test's connection to an
+/// in-process server through the proxy. Returns that server and the test worker, or `None` if the
+/// connection does not start with such a line.
 fn read_detour(client: &TcpStream) -> io::Result<Option<(Arc<Service>, Worker)>> {
     const LINE_BYTES_MAX: u64 = 64;
     let mut first = [0];
@@ -356,7 +366,8 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     }
 }
 
-/// Returns the head of a final response that closes the connection.
+/// Encodes the status line and the headers of a response, with `Connection: close` in place of any
+/// headers that would keep the connection open.
 fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
     let version = head.version.unwrap_or(1);
     let status = head.code.unwrap_or_default();
@@ -374,8 +385,11 @@ fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
     bytes
 }
 
-/// Passes a response on as it arrives. Returns it, or why its end will not be awaited, with
-/// the last bytes, which the client has not received.
+/// Passes a response on to the client as it arrives, except for its last bytes.
+///
+/// Returns a summary of the response, or the reason why the proxy does not wait for its end, as for
+/// a stream of events. Also returns the bytes that have been withheld, which the caller must send
+/// to the client.
 fn relay_response(
     upstream: &TcpStream,
     mut client: &TcpStream,

@@ -74,7 +74,8 @@ impl Message<'_> {
     }
 }
 
-/// Returns the first response that is not an interim one, and has its secrets masked in all output.
+/// Parses the first final response in `bytes`, skipping interim ones such as `100 Continue`. Also
+/// registers the secrets in it, so that they are masked in all of Rowlock's output.
 pub(super) fn message(
     mut bytes: &[u8],
     is_head: bool,
@@ -154,7 +155,8 @@ pub(super) fn add_headers(secrets: &mut Secrets, headers: &[Header<'_>]) {
     }
 }
 
-/// Returns the path and the query of a URL. Its host may contain the port, which differs between runs.
+/// Returns the path and the query of a URL. The host is dropped because it may include the port,
+/// which differs between runs.
 fn path_and_query(url: &str) -> String {
     let url = url.trim().split('#').next().unwrap_or_default();
     let (address, query) = url.split_at(url.find('?').unwrap_or(url.len()));

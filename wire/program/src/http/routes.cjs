@@ -48,7 +48,8 @@ function namedValues(parameters) {
   return Object.entries(parameters ?? {}).filter(([name, value]) => !/^[\d*]/.test(name) && typeof value === 'string')
 }
 
-// Calls `listener` with each value that is assigned to a property. A new property is hidden until the first one.
+// Calls `listener` with each value that is assigned to a property. If the object does not have the
+// property yet, it is not enumerable until the first assignment.
 function onAssignment(object, name, listener) {
   let isOwn = Object.prototype.hasOwnProperty.call(object, name)
   let current = isOwn ? object[name] : undefined
@@ -108,7 +109,8 @@ function observeHapi(request) {
   onAssignment(request, 'params', (parameters) => reportMatch(request.raw.req, request.route.path, parameters))
 }
 
-// Both are CommonJS modules, which are in this cache even if an ES module has imported them.
+// Hooks into Koa and hapi if they have been loaded. Both are CommonJS modules, so they are in
+// `require.cache` even if an ES module has imported them.
 function observeLoadedFrameworks() {
   for (const [file, loaded] of Object.entries(require.cache)) {
     if (file.endsWith('/koa/lib/application.js')) onResult(loaded.exports.prototype, 'createContext', observeKoa)

@@ -1,9 +1,10 @@
 //! Moves the clock of a server that has [virtual timers](crate::Program::with_virtual_timers).
 //!
-//! The statements of a timer cannot be told from those of a request by their text or their connection.
-//! So the clock stands still during a request, unless the server has nothing else to wait for. Even then,
-//! a thread that was already asleep when the request arrived is left asleep. Timers fire between requests
-//! instead. For any other program, the methods here do nothing.
+//! The statements that a background timer sends cannot be distinguished from those of a request by
+//! their text or their connection. So the server's clock does not advance during a request, unless
+//! the server has nothing else to wait for. Even then, a thread that was already asleep when the
+//! request arrived is left asleep. Timers fire between requests instead. For a program without
+//! virtual timers, the methods here do nothing.
 
 use std::time::{Duration, Instant};
 
@@ -11,17 +12,19 @@ use rowlock_supervisor::Supervisor;
 
 use super::{Instance, SHORT_TIMERS};
 
-/// How long a request may wait before the timers that are older than it fire too. It may depend on one,
-/// as on a thread that writes in batches.
+/// How much virtual time may pass during a request before the timed waits that began before the
+/// request can expire again. The request may depend on one of them, such as the sleep of a thread
+/// that writes in batches.
 const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
-/// The times of one server. The durations are on its virtual clock.
+/// The timing of the requests of one application server that has virtual timers. The durations are
+/// on its virtual clock.
 #[derive(Debug)]
 pub(super) struct ServerClock {
     start: Instant,
-    /// When it got its current request.
+    /// The virtual time at which the server got its current request, or `None` between requests.
     request_start: Option<Duration>,
-    /// The most time that has passed during one request of a race.
+    /// The longest virtual time that a request has taken in the earlier runs on this server.
     longest_request: Duration,
 }
 
@@ -36,8 +39,9 @@ impl ServerClock {
 }
 
 impl Instance {
-    /// How often to [fire an imminent timer](Self::expire_imminent_timer) before one request, at most. There
-    /// is always another one if its period is shorter than a request.
+    /// The maximum number of [timers to fire early](Self::expire_imminent_timer) before one
+    /// request. A limit is needed because a periodic timer whose period is shorter than a request
+    /// is always about to fire again.
     pub const IMMINENT_TIMERS_MAX: u32 = 4;
 
     /// Moves the clock of a server with virtual timers forward, and fires the timers that are then due.
@@ -67,8 +71,9 @@ impl Instance {
         }
     }
 
-    /// Fires the first timer of an idle server if it could otherwise fire during the next request, to
-    /// judge by the time that those of earlier runs have taken. Returns whether it has.
+    /// Fires the next timer of an idle server now, if it could otherwise fire during the next
+    /// request and mix its statements with those of that request. The length of the request is
+    /// estimated from the longest one in earlier runs. Returns whether a timer was fired.
     pub fn expire_imminent_timer(&mut self) -> bool {
         let Some((clock, supervisor)) = self.clock_and_supervisor() else {
             return false;
@@ -80,8 +85,9 @@ impl Instance {
         is_imminent && self.expire_timer()
     }
 
-    /// Holds the timers that are older than the request which the idle server is about to get.
-    /// [`send_request`](Self::send_request) implies this.
+    /// Marks the start of a request to an idle server with virtual timers. The timeouts of the
+    /// waits that are now in progress are suspended, so that background threads do not wake up
+    /// during the request. [`send_request`](Self::send_request) calls this.
     pub fn begin_request(&mut self) {
         if let Some((clock, supervisor)) = self.clock_and_supervisor() {
             clock.request_start = Some(supervisor.elapsed());
@@ -89,7 +95,8 @@ impl Instance {
         }
     }
 
-    /// Lets those timers fire again. [`serve_next`](Self::serve_next) implies this.
+    /// Marks the end of a request, so that the timeouts that [`begin_request`](Self::begin_request)
+    /// has suspended can expire again. [`serve_next`](Self::serve_next) calls this.
     pub fn end_request(&mut self) {
         if let Some((clock, supervisor)) = self.clock_and_supervisor() {
             clock.request_start = None;

@@ -64,7 +64,8 @@ impl Frame {
         })
     }
 
-    /// Returns whether it is in a package or a module such as `tokio::runtime`, at any depth.
+    /// Returns whether the frame is in a package or a module such as `tokio::runtime`, at any
+    /// depth.
     pub(super) fn is_within(&self, module: &str) -> bool {
         let mut own = self.module.iter();
         module
@@ -72,7 +73,7 @@ impl Frame {
             .all(|name| own.next().is_some_and(|segment| segment == name))
     }
 
-    /// Returns whether it is in that module itself, and not in one below it.
+    /// Returns whether the frame is in `module` itself, and not in one of its submodules.
     pub(super) fn is_directly_in(&self, module: &str) -> bool {
         self.module.iter().eq(module.split("::"))
     }
@@ -109,7 +110,8 @@ impl Backtrace {
             }
         }
         let is_driver = |frame: &Frame| drivers.iter().any(|driver| frame.is_within(driver));
-        // Whoever runs the runtime has nothing to do with the task that it polls.
+        // Cut the backtrace where a task is polled. The frames beyond that belong to the code that
+        // started the runtime, which has nothing to do with the task.
         let is_launcher =
             |frame: &Frame| frame.is_within("tokio::runtime::task") || frame.is_within("rowlock");
         let frames = frames.into_iter().skip_while(|frame| !is_driver(frame));
@@ -130,8 +132,9 @@ impl Backtrace {
         self.0.iter().filter(|frame| !frame.is_intermediary())
     }
 
-    /// Returns the frames in the user's workspace, for a statement that has these `names`. If there
-    /// are none, as in a task that a job queue has spawned, returns a line of that package.
+    /// Returns the frames to report for a statement, which are those in the user's workspace.
+    /// `names` has the tables and columns of the statement. If no frame is in the workspace, as in
+    /// a task that a job queue library has spawned, returns one frame of that library instead.
     pub(super) fn call_stack(&self, names: &Names) -> CallStack {
         let mut stack = CallStack::new();
         let mut in_packages: Vec<&(String, u32)> = Vec::new();
@@ -148,7 +151,9 @@ impl Backtrace {
                 in_packages.extend(place.filter(|_| !frame.is_intermediary()));
             }
         }
-        // A package may pass all of its statements through one helper, which names none of their tables.
+        // Prefer the first frame of a library whose function mentions the statement's table. The
+        // innermost frame may be a generic helper through which the library sends all of its
+        // statements.
         let naming = in_packages.iter().find(|(path, line)| {
             function_at(path, *line, names).is_some_and(|(_, mention)| mention >= Mention::Table)
         });
@@ -177,10 +182,11 @@ impl Backtrace {
     }
 }
 
-/// Returns the name of the function around a line, and how much it spells out of a statement that has
-/// these `names`.
+/// Returns the name of the Rust function that contains a line of the file at `path`, and whether
+/// the source of that function mentions the tables and columns in `names`.
 fn function_at(path: &str, line: u32, names: &Names) -> Option<(String, Mention)> {
-    // Only the name of the function is kept, so the file may be one outside the project.
+    // Only the name of the function ends up in a report, so it is safe to read a file outside the
+    // project.
     let source = fs::read_to_string(path).ok()?;
     let (name, first) = rust_function(&source, line)?;
     Some((name.to_owned(), names.mention(&source, first, line)))

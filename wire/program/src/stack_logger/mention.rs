@@ -1,7 +1,11 @@
-//! Finds out how much of a statement the source of a function spells out.
+//! Finds out whether the source of a function mentions the tables and columns of a SQL statement.
 //!
-//! Only names are compared, so the same rules serve every language and ORM. A name that is not
-//! recognized makes a function look like a helper, and its caller then takes its place.
+//! A report should point at the function that decides what the statement does, and not at a generic
+//! helper through which it is sent. For example, for `UPDATE gift_card SET balance = 0`, a function
+//! that mentions `GiftCard` and `balance` is preferred to a helper `save(row)`.
+//!
+//! Only names are compared, so the same rules serve every language and ORM. If a name is not
+//! recognized, the function looks like a generic helper, and its caller is reported instead.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +14,15 @@ use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::sql_text::{Statement, Verb};
 use rowlock_oracle::is_session_table;
 
-/// The usual names of a primary key. A stack logger does not know the schema.
+/// The usual names of a primary key column. The key has to be guessed from its name, because the
+/// schema is not available here.
 const KEYS: [&str; 3] = ["id", "pk", "uuid"];
 
 /// The verbs with which the name of a getter starts.
 const GETTER_VERBS: [&str; 4] = ["get", "find", "fetch", "load"];
 
-/// The names in a statement, each as its [`words`].
+/// The names of the tables and columns in a SQL statement, each split into its lowercase [`words`].
+/// They are compared with source code, to find the function that is responsible for the statement.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     tables: Vec<Vec<String>>,
@@ -78,8 +84,12 @@ impl Names {
         }
     }
 
-    /// Returns how much of the statement is spelled out by the function that starts on line `first` of
-    /// `source`, and waits for the statement on line `line`. Lines are numbered from 1.
+    /// Returns whether a function mentions the statement's table and columns, only its table, or
+    /// neither.
+    ///
+    /// The function starts on line `first` of `source`, and the call that sends the statement is on
+    /// line `line`. Lines are numbered from 1. The names are looked for in the function up to the
+    /// end of that call, and in the headers of the blocks around it, such as its class.
     pub(super) fn mention(&self, source: &str, first: u32, line: u32) -> Mention {
         let lines = Vec::from_iter(source.lines());
         let call = (line as usize).saturating_sub(1).min(lines.len());
@@ -87,7 +97,9 @@ impl Names {
         let headers = enclosing_lines(&lines, first);
         let end = call + call_length(&lines[call..]);
         let body = without_comments(&lines[first..end]);
-        // An override has added this query to the method of its base class, for whichever model.
+        // If the function runs this query and later calls the method that it overrides, the query
+        // is its own addition. That holds even if it names no table, as in a mixin for several
+        // models.
         let is_added = self.is_query
             && rest_of_function(&lines, first, end).any(|at| only_calls_super(&lines, at));
         if is_added || self.names_condition(&body) {
@@ -95,14 +107,16 @@ impl Names {
         }
         let known = phrases(headers.into_iter().chain(body));
         let is_known = |name: &str| known.contains(&stem(name));
-        // Like `save(user)`, a getter such as `find_user(**fields)` leaves the columns to its callers.
+        // Naming the table is not enough. Generic helpers such as `save(user)` and
+        // `find_user(**fields)` do that too, but their callers choose the columns.
         let columns = if self.written.is_empty() {
             &self.searched
         } else {
             &self.written
         };
         let has_column = columns.iter().any(|column| is_known(&column.concat()));
-        // The first words of a table's name may be those of its package, which a helper names too.
+        // Match only the last word of a table's name. The first words may be the name of its
+        // package, as in `shop_order`, which a generic helper may mention too.
         let mut last_words = self.tables.iter().filter_map(|table| table.last());
         let has_table = last_words.any(|word| is_known(word));
         match (has_table, has_column || columns.is_empty()) {
@@ -112,10 +126,12 @@ impl Names {
         }
     }
 
-    /// Chooses the frame that holds a query if no function of its `stack` spells out the condition.
+    /// Chooses the frame at which to report a query, if no function in `stack` mentions the columns
+    /// of its condition. The chosen frame is marked with `Mention::Statement`.
     ///
-    /// That is the innermost one that names the table. If none does, the code is generic throughout, as in
-    /// an admin site, and it is the frame at the index `builder`, which [builds the condition](builds_condition).
+    /// That is the innermost frame whose function mentions the table. If there is none, all of the
+    /// code is generic, as in an admin site. The frame at the index `builder` is then chosen, whose
+    /// call [adds the condition](builds_condition).
     pub(super) fn assign_query(&self, stack: &mut [StackFrame], builder: Option<usize>) {
         let innermost = |mention| stack.iter().position(|frame| frame.mention == mention);
         if self.is_query
@@ -126,8 +142,10 @@ impl Names {
         }
     }
 
-    /// Passes a query on from each [getter](Self::is_getter) to its caller, which decides what the row, or its
-    /// absence, means. A getter whose caller is unknown keeps the query.
+    /// Attributes a query to the caller of a [getter](Self::is_getter) such as `findById`, instead
+    /// of to the getter itself. The caller is the one that acts on the row or on its absence, so
+    /// its line is more useful in a report. If the caller is not in `stack`, the query stays with
+    /// the getter.
     pub(super) fn skip_getters(&self, stack: &mut [StackFrame]) {
         for caller in 1..stack.len() {
             let frame = &stack[caller - 1];
@@ -138,12 +156,13 @@ impl Names {
         }
     }
 
-    /// Returns whether the function of a frame only fetches a row by its key, as `get`, `findById` and
-    /// `load_user` do. The schema is unknown, so the key is recognized as the only column in the condition
-    /// of a function whose name gives no other criterion.
+    /// Returns whether the function of `frame` only fetches a row by its key, as `get`, `findById`
+    /// and `load_user` do. The schema is unknown, so this is assumed if the query's condition has a
+    /// single column and the name of the function mentions no other criterion.
     ///
-    /// `caller` must call it by its name. Otherwise a framework lies between the two, as between a middleware and
-    /// the method `get` of a view, and `caller` never sees the row.
+    /// The line of `caller` must also call the function by its name. Otherwise a framework lies
+    /// between the two, as between a middleware and the method `get` of a view, and `caller` never
+    /// sees the row.
     fn is_getter(&self, frame: &StackFrame, caller: &StackFrame) -> bool {
         let name = frame.function.iter().flat_map(|name| identifiers(name));
         let name = name.last().unwrap_or_default();
@@ -168,12 +187,12 @@ impl Names {
             && !creates
     }
 
-    /// Returns whether some code names a column in the condition of the query, as
-    /// `model.objects.filter(slug__iexact=text)` does. It then states the rule, even if its caller
-    /// chooses the table.
+    /// Returns whether `code` mentions a column of the query's condition, as
+    /// `model.objects.filter(slug__iexact=text)` does for `slug`. Such code decides what the query
+    /// checks, even if its caller chooses the table.
     ///
-    /// Only a whole [field name](field_names) counts, because columns have common names: a generic helper with a
-    /// `table_name` says nothing about a column `name`.
+    /// Only a whole [field name](field_names) counts, because columns have common names. For
+    /// example, a generic helper that uses `table_name` has nothing to do with a column `name`.
     fn names_condition(&self, code: &[&str]) -> bool {
         let code = code.join("\n");
         let all = field_names(&code).into_iter();
@@ -229,8 +248,8 @@ fn field_names(code: &str) -> Vec<&str> {
     names
 }
 
-/// Returns the [`words`] of a column without a final `id`, since an ORM names a foreign key after its
-/// relation.
+/// Returns the [`words`] of a column's name without a final `id`, because code that uses an ORM
+/// refers to the foreign key `owner_id` as `owner`.
 fn column_words(name: &str) -> Vec<String> {
     let mut words = words(name);
     if words.len() > 1 {
@@ -500,8 +519,9 @@ fn words(name: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Returns the stems of all runs of words within an identifier, since the name of a table may join the
-/// words of its model.
+/// Returns the stem of every sequence of adjacent words within each identifier in `lines`, with the
+/// words joined. For example, `GiftCardStore` gives `gift`, `card` and `giftcard`, among others.
+/// The name of a table may join the words of its model in that way, as in `shop_giftcard`.
 fn phrases<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     /// Bounds the work for a long constant. No model has a name of more words.
     const WORDS_MAX: usize = 8;
@@ -513,7 +533,8 @@ fn phrases<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     phrases
 }
 
-/// Returns what the singular and the regular plural of a word have in common.
+/// Returns a stem that is the same for the singular and the regular plural of a word, such as
+/// `categori` for `category` and `categories`.
 fn stem(word: &str) -> String {
     let stem = word.trim_end_matches(['s', 'e']);
     match stem.strip_suffix('y') {

@@ -49,7 +49,9 @@ struct Call {
     id: String,
     /// The program's port of the connection, if it is known.
     port: Option<u16>,
-    /// The text of the statement, if it is known, with a gap between two parts for each value.
+    /// The text of the statement, if it is known. For a template such as those of postgres.js,
+    /// these are the literal parts, and a value or a placeholder belongs between each two of them.
+    /// Otherwise there is a single part.
     text: Option<Vec<String>>,
     /// The frames, innermost first.
     stack: Option<Vec<Frame>>,
@@ -61,7 +63,8 @@ struct Call {
     view: Option<View>,
 }
 
-/// The view for whose request a statement is sent.
+/// The view, in the sense of a web framework's request handler, that serves the request during
+/// which a statement is sent.
 #[derive(Debug, PartialEq, Deserialize)]
 struct View {
     /// The absolute path and the first line of its definition.
@@ -70,7 +73,9 @@ struct View {
     name: String,
     /// The innermost line outside the application that has called the ORM or the driver.
     sender: Option<String>,
-    /// Whether the stack has only a frame of a package, for lack of one of the application.
+    /// Whether the statement was sent with no frame of the application on the stack, as when the
+    /// framework loads the user or saves the session. The stack then has at most one frame, which
+    /// is in an installed package.
     is_bypassed: bool,
 }
 
@@ -94,7 +99,9 @@ impl Call {
     }
 }
 
-/// Returns the frames that are certain for a statement with these `names`, which one of `calls` has sent.
+/// Returns the call stack to report for a statement that one of `calls` has sent. It is not known
+/// which one, so the result has only the innermost frames that all of them share. `names` has the
+/// tables and columns of the statement, by which the responsible frame is marked.
 fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let calls = calls.iter();
     let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
@@ -103,7 +110,8 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let mut stack = CallStack::new();
     let mut builder = None;
     for (path, line, function, first) in frames {
-        // Nothing of the text is kept, so the file may be one of a package outside the project.
+        // The source is only analyzed, and none of it ends up in a report. So it is safe to read a
+        // file outside the project.
         let source = fs::read(path).ok();
         let source = source.as_deref().map(String::from_utf8_lossy);
         let start = source
@@ -132,10 +140,12 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     }
     let views = calls.clone().map(|call| call.view.as_ref());
     let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
-    // A framework loads the session at whichever line first needs it, such as one with `request.user`.
+    // A framework loads the session lazily, at whichever line first needs it, such as one with
+    // `request.user`. That line is arbitrary, so report the definition of the view instead.
     let is_indirect = |call: &&Call| call.orm.is_some() || call.library.is_some();
     if names.reads_session && calls.clone().all(is_indirect) {
-        // A middleware runs before the view is known, and then stands in for it.
+        // In a middleware, the view is not known yet, so the middleware's frame is reported
+        // instead.
         let middleware = stack.into_iter().next().map(|frame| StackFrame {
             mention: Mention::Definition,
             ..frame
@@ -167,7 +177,8 @@ fn consists_of(sql: &str, parts: &[String]) -> bool {
     }
 }
 
-/// Returns a variable whose value precedes the user's own.
+/// Returns the name and the new value of an environment variable: `value`, followed by `separator`
+/// and the user's existing value if there is one.
 fn prepend(name: &'static str, mut value: OsString, separator: &str) -> (&'static str, OsString) {
     if let Some(own) = std::env::var_os(name).filter(|value| !value.is_empty()) {
         value.push(separator);
@@ -233,7 +244,9 @@ pub(crate) struct StackLogger {
 }
 
 impl StackLogger {
-    /// Creates the stack loggers, in the directory that a confined program `shares` with this process.
+    /// Writes the scripts that record call stacks, and their empty logs, to a new temporary
+    /// directory. For a confined program, that directory is created in `shares`, which both the
+    /// program and this process can access.
     pub(crate) fn create(shares: Option<&Path>, dialect: Dialect) -> io::Result<StackLogger> {
         let parent = shares.map_or_else(std::env::temp_dir, Path::to_owned);
         let directory = tempfile::Builder::new()

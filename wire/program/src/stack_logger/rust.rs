@@ -1,7 +1,8 @@
 //! Finds the call that has sent a statement, from the [events](Event) that the crate `rowlock` logs.
 //!
-//! A statement belongs to the stack on which it left its caller. Most drivers write to the socket
-//! themselves, so that is the stack of the last write, in whichever task or thread it happened.
+//! The stack to report is the one on which the application passed the statement to the driver. Most
+//! drivers write to the socket within that call, so it is the stack of the last write, in whichever
+//! task or thread that happened.
 //!
 //! tokio-postgres instead puts a request into the queue of a connection task. The caller of the first
 //! request in that queue wakes the task, and each caller then waits for its reply. When the task writes,
@@ -15,8 +16,9 @@ use serde::Deserialize;
 
 use super::backtrace::Backtrace;
 
-/// The drivers whose way of sending is known. Another one might write from a task of its own, whose
-/// stack would give a wrong line.
+/// The database drivers for which it is known how a write to the socket relates to the
+/// application's call. Others are not supported, because a driver might write from a background
+/// task, whose stack would give a wrong line.
 const DRIVERS: [&str; 6] = [
     "diesel",
     "mysql",
@@ -52,13 +54,18 @@ enum Action {
 pub(super) struct Senders {
     /// For each port, the caller of the last request that was written, if it is certain.
     last: BTreeMap<u16, Option<Backtrace>>,
-    /// The waker of each connection task.
+    /// The address of the waker of each background task in which tokio-postgres runs a connection,
+    /// by the ID of that task.
     wakers: BTreeMap<Option<String>, usize>,
-    /// For the waker of a connection task, the caller of the first request in its queue.
+    /// For each connection of tokio-postgres, the backtrace of the call that put the first request
+    /// into its queue. The key is the address of the waker of the connection's task, which that
+    /// call has woken.
     first: BTreeMap<usize, Backtrace>,
-    /// The callers of the other queued requests, in order. Their connections are not known yet.
+    /// The backtraces of the calls that queued a request for tokio-postgres behind an earlier one,
+    /// in order. Such a call wakes no task, so it is not known yet which connection it uses.
     later: Vec<Backtrace>,
-    /// The key in `first` of the request whose caller has yet to wait for it.
+    /// The key of the latest entry in `first`, until its caller begins to wait for the reply. That
+    /// wait must not be counted as another request.
     unawaited: Option<usize>,
 }
 
@@ -94,7 +101,9 @@ impl Senders {
         }
     }
 
-    /// Returns the caller of the last request in the `bytes` that a connection task writes.
+    /// Returns the backtrace of the call that queued the last request in `bytes`, which the
+    /// connection task `task` of tokio-postgres is writing, and removes the queued calls. Returns
+    /// `None` if the number of requests in `bytes` does not match the calls that were seen.
     fn take_queue(&mut self, task: &Option<String>, bytes: &[u8]) -> Option<Backtrace> {
         let waker = self.wakers.get(task);
         let first = waker.and_then(|waker| self.first.remove(waker));
@@ -111,13 +120,16 @@ impl Senders {
     /// Returns the caller of `sql`, which must be the last statement that the idle program has sent
     /// from `port`.
     pub(super) fn caller(&mut self, port: u16, sql: &str, dialect: Dialect) -> Option<&Backtrace> {
-        // An idle program has written its queues. What is left are waits for the rest of a reply.
+        // An idle program has sent all of its queued requests. Any remaining entries come from
+        // calls that waited for more of a reply, and not from new requests.
         self.first.clear();
         self.later.clear();
         let caller = self.last.get(&port)?.as_ref()?;
-        // A destructor cannot wait, so it leaves its statement for a later call to write. That is the
-        // rollback of a transaction, or with sqlx the release of an advisory lock. sqlx writes those, and
-        // otherwise only the start of a transaction, while it waits for the connection to be ready.
+        // A destructor cannot await, so it queues its statement, and an unrelated later call writes
+        // it. That call must not be reported. Such a statement is the rollback of a transaction or,
+        // with sqlx, the release of an advisory lock. sqlx writes these while it waits for the
+        // connection to be ready. The only other statement that it writes there is the start of a
+        // transaction.
         let mut frames = caller.frames().iter();
         let is_getting_ready =
             frames.any(|frame| frame.is_directly_in("sqlx_postgres::connection"));

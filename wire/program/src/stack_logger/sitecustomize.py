@@ -24,10 +24,11 @@ INTERMEDIARIES = frozenset(
     sqlmodel tortoise""".split()
 )
 
-# Those of them that an application may have too, and that count only if they are installed.
+# The names in `INTERMEDIARIES` that an application may also use for a module of its own. They count
+# as libraries only if the file belongs to an installed package.
 COMMON_NAMES = ("databases", "mysql", "playhouse", "pony", "tortoise")
 
-# The parts of them that send statements of their own, such as those for users and sessions.
+# The parts of Django that send statements of their own, such as those for users and sessions.
 SENDERS = ("django.contrib.", "django.forms.", "django.views.")
 
 # The files that packages have installed in each directory of `sys.path`.
@@ -43,8 +44,8 @@ BUILD_FILES = ("pyproject.toml", "setup.py")
 # The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
 ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
 
-# The functions that hand a request or a command to an application. Their callers only launch it,
-# or are middleware.
+# The functions that pass a request or a command to an application. A reported stack ends at them,
+# because their callers are only launchers or middleware.
 DISPATCHERS = (
     ("django.core.handlers.base", "_get_response"),
     ("django.core.handlers.base", "_get_response_async"),
@@ -55,7 +56,8 @@ DISPATCHERS = (
     ("starlette.routing", "handle"),
 )
 
-# The functions that know the view of the current request, each with a getter for its variables.
+# The functions of web frameworks whose local variables lead to the view of the current request.
+# Each maps to a function that extracts the view from those variables.
 VIEW_HOLDERS = {
     ("django.core.handlers.exception", "inner"): lambda own: own["request"].resolver_match.func,
     ("flask.app", "wsgi_app"): lambda own: own["self"].view_functions[own["ctx"].request.endpoint],
@@ -78,17 +80,20 @@ FLUSHES = {
     "_emit_delete_statements": "states_to_delete",
 }
 
-# The origins of the changes to each object of SQLAlchemy: by the name of an attribute, or for the
-# whole object, by the function of `FLUSHES` that sends the change.
+# For each object of SQLAlchemy, where the program changed it, as results of `origin`. The key is
+# the name of the attribute for an assignment. For adding or deleting the object, it is the name of
+# the function in `FLUSHES` that later sends the statement.
 CHANGES = weakref.WeakKeyDictionary()
 
-# Whether each connection of sqlite3 leads to `SQLITE_PATH`, by its `id`. It has no weak references.
+# Whether each connection of sqlite3 is to the database at `SQLITE_PATH`. The key is the `id` of the
+# connection, because connections do not support weak references.
 IS_CHECKED = {}
 
 # The text and the parameters of each write with RETURNING, by the `id` of its cursor.
 RETURNING_WRITES = {}
 
-# On a thread of aiosqlite, the attribute `origin` is that of the coroutine which awaits the thread.
+# On a worker thread of aiosqlite, the attribute `origin` has the call stack of the coroutine that
+# awaits the thread's current operation.
 AIOSQLITE_THREAD = _thread._local()
 
 
@@ -105,7 +110,8 @@ def callers():
             while inner is not None:
                 yield inner
                 inner = inner.f_back
-        # Django runs its asynchronous queries on another thread than the coroutine that awaits them.
+        # Django runs its asynchronous queries on another thread than the coroutine that awaits
+        # them, so continue with the stack of that coroutine.
         if place == ("asgiref.sync", "thread_handler") and AWAITING and AWAITING[0].get():
             yield from AWAITING[0].get()
             return
@@ -119,14 +125,18 @@ def installed_files(directory):
         for name in os.listdir(directory) if os.access(directory + "/.", os.R_OK) else ():
             record = os.path.join(directory, name, "RECORD")
             if name.endswith(".dist-info") and os.access(record, os.R_OK):
-                # A test may have replaced the built-in function.
+                # Use `io.open`, because a test may have replaced the built-in `open` with a mock.
                 with io.open(record, encoding="utf-8", errors="replace") as lines:  # noqa: UP020
                     files.update(line.rsplit(",", 2)[0] for line in lines)
     return INSTALLED[directory]
 
 
 def installed_name(path):
-    """Returns the path of a file below the directory in which it is installed, if it is."""
+    """Returns the path of an installed file, relative to the directory in which it is installed.
+
+    An example is `django/db/utils.py`. Returns None if the file is not part of an installed
+    package.
+    """
     if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
         return path.split("-packages" + os.sep)[-1]
     for directory in (os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)):
@@ -164,7 +174,11 @@ def packaged_name(path):
 
 
 def reported_path(file):
-    """Returns the absolute path of a file, or that of its source if both have the same lines."""
+    """Returns the absolute path to show for a file in a report.
+
+    For an installed copy of a file of the project, that is the path of the project's own file, as
+    long as both have the same contents.
+    """
     path = os.path.abspath(file)
     if path not in REPORTED_PATHS:
         source, is_same = source_of(path), False
@@ -180,11 +194,13 @@ def definition(view):
 
     view = getattr(view, "view_class", None) or getattr(view, "cls", None) or inspect.unwrap(view)
     if getattr(view, "__qualname__", None) == "WrappedAPIView":
-        # REST framework's `api_view` makes a class without source, whose handlers call the function.
+        # REST framework's `api_view` makes a class that has no source. Report the user's function,
+        # which its handlers call.
         handler = getattr(view, next(name for name in view.http_method_names if name != "options"))
         view = inspect.unwrap(inspect.getclosurevars(handler).nonlocals["func"])
     if view not in DEFINITIONS:
-        # A failure is remembered too, because it comes after the whole module has been parsed.
+        # Cache a failure too. It is expensive, because `inspect` fails only after it has parsed the
+        # whole module.
         DEFINITIONS[view] = None
         line = inspect.getsourcelines(view)[1]
         path = reported_path(inspect.getsourcefile(view))
@@ -229,8 +245,8 @@ def current_origin():
                 library = "%s:%d" % (packaged_name(path), frame.f_lineno)
             packaged.append(entry)
         elif source_of(path):
-            # The source has changed since it was installed. A report takes a line in site-packages
-            # for the project's only if it names no library.
+            # This is an installed copy of a project file whose source has changed since. A report
+            # treats a line in site-packages as the project's own only if `library` is not set.
             library = library if own else None
             own.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
@@ -245,12 +261,16 @@ def current_origin():
 
 
 def origin():
-    """Returns the current stack, or during a flush, that of the change which it sends.
+    """Returns the call stack to report for the statement that is being sent.
 
-    A flush speaks for a change only if the function that has made it is still running, and the
-    flush was asked for. Otherwise its line is an unrelated query, or the end of the request.
-    A deletion is always placed at `session.delete()`. An update has no such line, because the
-    assignments that run can vary with the input.
+    That is normally the current stack. But SQLAlchemy sends changes later, in a flush, whose own
+    line may be an unrelated query or the end of the request. So during a flush, this returns the
+    stack on which the program changed the object.
+
+    The line of the flush is kept only if the program asked for the flush, as with `commit()`, and
+    the function that made the change is still running. That gives an update a stable line, whereas
+    the assignments that run can vary with the input. A deletion is always reported at
+    `session.delete()`.
     """
     call = current_origin()
     if not CHANGES or not call["stack"]:
@@ -273,21 +293,28 @@ def origin():
 
 
 def origins_of_change(state, flush):
-    """Returns the origins of what a function of `FLUSHES` sends for an object."""
+    """Returns the call stacks of the changes that SQLAlchemy is now flushing for one object.
+
+    `state` is the state of the object. `flush` is the key in `FLUSHES` that says whether the
+    statement is an INSERT, an UPDATE or a DELETE.
+    """
     known = CHANGES.get(state, {})
     if flush != "_emit_update_statements":
         return [known[flush]] if flush in known else []
     assigned = [key for key in known if key in state.committed_state and key in state.attrs]
     changed = [key for key in assigned if state.attrs[key].history.has_changes()]
     functions = {function_of(known[key]) for key in changed}
-    # The line must not depend on which of a function's assignments have stored a new value.
+    # Include all assignments by those functions, even the ones that stored the same value again.
+    # Otherwise the reported line would vary with the data.
     return [known[key] for key in assigned if function_of(known[key]) in functions]
 
 
 def completion(origins):
-    """Returns the origin of the last assignment to an object, which completes the change.
+    """Returns the call stack to report for a change, given the stacks of its assignments.
 
-    If a function has begun the change and left the rest to a helper, that call counts.
+    That is the stack of the last assignment, which completes the change. If a function made some of
+    the assignments and then called a helper for the rest, the result starts at that function's call
+    of the helper.
     """
     last = origins[-1]
     authors = {function_of(each) for each in origins}
@@ -297,7 +324,7 @@ def completion(origins):
 
 
 def function_of(call):
-    """Returns the path and the first line of the innermost function of an origin, if it has one."""
+    """Returns the path and the first line of the innermost function in `call["stack"]`, if any."""
     return next(((path, first) for path, _, _, first in call["stack"]), None)
 
 
@@ -339,7 +366,11 @@ def port_of(connection):
 
 
 class Using:
-    """Attributes the requests on a connection to the current stack."""
+    """Logs the current call stack as the source of the statements sent on a connection.
+
+    The entry is valid until the `with` block ends. Nothing is logged for a descriptor that is not
+    connected to the database.
+    """
 
     def __init__(self, descriptor):
         self.port = port_of(descriptor)
@@ -354,7 +385,11 @@ class Using:
 
 
 def watch_writes(cls, *names):
-    """A driver that uses Python's sockets waits for a reply after its last write."""
+    """Makes the named methods of a socket class log the stack of each write to the database.
+
+    This covers the drivers that use Python's sockets. While such a driver waits for a reply, its
+    last write has the stack of the pending statement.
+    """
 
     def watched(original):
         def write(self, *args, **kwargs):
@@ -389,7 +424,11 @@ def watch_psycopg(module):
 
 
 def watch_psycopg2(module):
-    """Its classes cannot be changed, but it can leave the waiting to a callback."""
+    """Logs the stacks of psycopg2's statements through its wait callback.
+
+    The classes of psycopg2 are written in C and cannot be patched, but it calls that callback
+    whenever it waits for the server.
+    """
     import select
 
     extensions = module.extensions
@@ -447,7 +486,8 @@ def watch_sqlalchemy_session(module):
         original = getattr(module.Session, name)
 
         def call(self, state, *args, **kwargs):
-            # A helper may add an object again before it commits.
+            # Record only the first `add`, because a helper may add the object again before it
+            # commits.
             if flush == "_emit_delete_statements" or state.session_id is None:
                 CHANGES.setdefault(state, {})[flush] = origin()
             return original(self, state, *args, **kwargs)
@@ -462,7 +502,8 @@ def watch_sqlalchemy_state(module):
     original = module.InstanceState._modified_event
 
     def modified(self, values, attribute, *args, **kwargs):
-        # A new object is inserted as a whole, and a collection is stored in other rows.
+        # Skip a new object, whose INSERT is attributed to `add`, and a collection, whose changes
+        # are written to other rows.
         if self.key and not getattr(attribute, "collection", True):
             CHANGES.setdefault(self, {})[attribute.key] = origin()
         return original(self, values, attribute, *args, **kwargs)
@@ -510,9 +551,11 @@ def sqlite_arguments(parameters):
 
 
 class SqliteCall:
-    """A call of a method of sqlite3. Its statement is in progress from `begin` until `end`.
+    """Logs the statements of one call to a method of sqlite3.
 
-    Leaving the context with an exception ends the statement. Leaving it otherwise withdraws it.
+    A statement is in progress from `begin` until `end`. If the `with` block raises an exception
+    first, the statement is logged as failed. If the block ends normally without `end`, the
+    statement is withdrawn from the log, as if it had not run.
     """
 
     def __init__(self, connection):
@@ -556,7 +599,7 @@ class SqliteCall:
         if error is None or isinstance(error, StopIteration):
             self.log("main", "withdraw")
         else:
-            # Python has the code since version 3.11.
+            # Exceptions have SQLite's error code only since Python 3.11.
             code = getattr(error, "sqlite_errorcode", None)
             self.log("main", "end", error={"code": code, "message": valid_text(str(error))})
 
@@ -579,12 +622,19 @@ def is_in_transaction(connection):
 
 
 def has_implicit_transactions(connection):
-    """See "Transaction control" in the documentation of sqlite3."""
+    """Returns whether sqlite3 begins and commits transactions according to `isolation_level`.
+
+    It does unless `autocommit` is True or False. See "Transaction control" in the documentation of
+    sqlite3.
+    """
     return not isinstance(sqlite_attribute(connection, "autocommit"), bool)
 
 
 def log_automatic_begin(connection):
-    """With `autocommit=False`, a new transaction follows connecting, a commit and a rollback."""
+    """Logs the BEGIN that sqlite3 runs by itself if the connection has `autocommit=False`.
+
+    It does so after connecting, and after each commit or rollback.
+    """
     if sqlite_attribute(connection, "autocommit") is False:
         with SqliteCall(connection) as call:
             call.begin("BEGIN")
@@ -646,7 +696,11 @@ def implicit_statement(connection, method, sql):
 
 
 def matched_rows(cursor, earlier=0):
-    """The count of a statement that returns rows is unknown until they have been fetched."""
+    """Returns the cursor's row count minus `earlier`, or None if the count is unknown.
+
+    `earlier` is the count before the latest execution within `executemany`. The count of a
+    statement that returns rows is unknown until they have been fetched.
+    """
     count = sqlite_attribute(cursor, "rowcount")
     return None if count < earlier or sqlite_attribute(cursor, "description") else count - earlier
 
@@ -684,7 +738,11 @@ def sqlite_execute(original, cursor, *args):
 
 
 def sqlite_fetch(original, cursor, *args, **kwargs):
-    """Outside a transaction, a write with RETURNING commits only when its last row is fetched."""
+    """Wraps the methods that fetch rows, and logs a write with RETURNING as still in progress.
+
+    Outside a transaction, such a write commits only when its last row is fetched, so a fetch can
+    wait for a lock or fail.
+    """
     if id(cursor) not in RETURNING_WRITES:
         return original(cursor, *args, **kwargs)
     with SqliteCall(sqlite_attribute(cursor, "connection")) as call:
@@ -735,11 +793,11 @@ def wrap_builtin_methods(cls, wrapper, *names):
 
 
 def watch_sqlite3(module):
-    """Changes the classes of sqlite3 themselves.
+    """Patches the classes of sqlite3 in place, so that they log their statements.
 
-    Subclasses would miss a program's own factories, and names that it has imported before a fork.
-    A trace callback is not told when a statement ends, and can deadlock threads that share a
-    connection.
+    Subclasses would not cover a program that passes its own factory, or that has imported the
+    original names before a fork. A trace callback would not do either: it is not called when a
+    statement ends, and it can deadlock threads that share a connection.
     """
     if sys.implementation.name != "cpython" or hasattr(module.Cursor.execute, "__wrapped__"):
         return
@@ -808,7 +866,7 @@ class Loader:
 
 
 class Finder:
-    """Watches a module once the program has imported it."""
+    """An import hook that patches each module in `WATCHERS` when the program imports it."""
 
     def find_spec(self, name, path=None, target=None):
         if name not in WATCHERS:
@@ -831,7 +889,7 @@ def install():
 
 
 def load_hidden_module():
-    """Imports the module that this one hides, if there is one."""
+    """Imports the user's own `sitecustomize`, if there is one, which this module shadows."""
     sys.path[:] = [entry for entry in sys.path if os.path.abspath(entry) != DIRECTORY]
     this = sys.modules.pop(__name__)
     try:

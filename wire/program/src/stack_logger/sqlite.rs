@@ -30,8 +30,8 @@ pub struct SqliteStatement {
     pub args: Vec<Value>,
     /// The place from which the program runs the statement. Empty if that is unknown.
     pub stack: CallStack,
-    /// `None` while the statement is in progress. After a success, the number of rows that a write has
-    /// matched, if the driver tells it.
+    /// The outcome, or `None` while the statement is in progress. A success has the number of rows
+    /// that the statement matched, if it is a write and the driver reports that number.
     pub end: Option<Result<Option<u64>, DbError>>,
 }
 

@@ -1,8 +1,9 @@
 // The stack logger for Node.js, which loads it through NODE_OPTIONS. mod.rs and sqlite.rs describe its logs.
 //
-// An ORM calls the driver many promises after the user's `await`. So each promise remembers the
-// stack on which it was made, and a call without the user's frames has that of the promise whose
-// reaction is running. Other callbacks inherit nothing, because a socket or a queue serves everyone.
+// By the time that an ORM calls the driver, the user's code is no longer on the stack, because many
+// promises lie in between. So the logger records the stack on which each promise was created. A
+// call with no frame of the user's code gets the stack of the promise whose callback is running.
+// Other callbacks inherit no stack, because a socket or a queue is shared by unrelated callers.
 'use strict'
 
 const fs = require('fs')
@@ -24,7 +25,8 @@ const INTERMEDIARIES = new Set(
   sequelize sequelize-pool slonik sqlite sqlite3 tarn tslib typeorm`.split(/\s+/),
 )
 
-// The files that hand a request to a handler. Their callers are middleware.
+// The files of web frameworks that pass a request to a handler. A reported stack ends at them,
+// because their callers are only middleware.
 const DISPATCHERS = /\/node_modules\/(express\/lib\/router\/layer|router\/lib\/layer|koa-compose\/index)\.js$/
 
 const ORMS = new Map([
@@ -38,8 +40,10 @@ const ORMS = new Map([
   ['typeorm', 'typeorm'],
 ])
 
-// An origin is a stack, whether its frames are the user's own, the ORM that it calls, and the place in
-// a package between the two. If one ORM is built on another, the outer one counts.
+// An origin describes where a call comes from. It has the frames (`stack`), whether they are in the
+// user's own code (`isOwn`), the ORM that they call (`orm`), and the place in an installed package
+// between the user's code and the ORM (`library`). If one ORM is built on another, the outer one
+// counts.
 const UNKNOWN = { stack: [], isOwn: false }
 const origins = new WeakMap()
 const running = []
@@ -94,13 +98,15 @@ const isInApplication = (file) => application !== undefined && packageOf(file) =
 function origin() {
   const inherited = running[running.length - 1] ?? UNKNOWN
   const own = []
-  // The frames of `application`. They count only without the user's own, since it may be a mere launcher.
+  // The frames in the installed package `application`. They are used only if the stack has no frame
+  // of the user's own code, because that package may merely launch the user's code.
   const installed = []
   let packaged, orm, library
   for (const site of callSites()) {
     const name = site.getFileName() ?? ''
     if (name === __filename && site.getFunctionName() === 'resumed') break
-    // A function that awaits the result need not be the one that asked for it.
+    // Stop at the first asynchronous frame unless the caller has already been found, because the
+    // function that awaits a result need not be the one that started the query.
     const awaitsApplication = installed.length > 0 && isInApplication(toPath(name))
     if (site.isAsync() && own.length === 0 && !awaitsApplication) break
     if (name === __filename || !/^(file:|\/)/.test(name)) continue
@@ -156,7 +162,8 @@ function runFrom(saved, callback) {
   }
 }
 
-// A pool calls back from the stack of whoever releases a connection.
+// Makes the callback for getting a pooled connection keep the origin of the code that asked for the
+// connection. A pool calls it from the stack of whichever code releases a connection.
 function keepOrigin(args, proceed) {
   const [callback, saved] = [args[0], origin()]
   if (typeof callback === 'function') {
@@ -167,7 +174,8 @@ function keepOrigin(args, proceed) {
   return proceed()
 }
 
-// Prisma collects queries until the next tick. That tick has an origin if all of them share it.
+// Prisma collects queries and sends them together in the next tick. These are the batches that have
+// not been sent yet. A batch keeps its origin only if all of its queries have the same stack.
 const batches = new Set()
 
 function watchTick(args, proceed) {
@@ -274,10 +282,11 @@ const EXECUTIONS = Object.entries({ run: endedWithCount, get: ended, all: ended 
 // Whether each connection leads to SQLITE_PATH.
 const checkedConnections = new WeakMap()
 
-// The text and the bound values of each prepared statement of those connections.
+// The text and the bound values of each prepared statement on the database at SQLITE_PATH.
 const preparedStatements = new WeakMap()
 
-// `file` is undefined if the driver does not tell it, and the connection is then logged.
+// Returns whether `file` is the database at SQLITE_PATH. If the driver does not report the file of
+// a connection, `file` is undefined, and the connection is assumed to be to that database.
 function isCheckedFile(file) {
   if (file === undefined) return true
   try {
@@ -298,7 +307,8 @@ function wrapConnection(prototype, name, fileOf, wrapper) {
   })
 }
 
-// Wraps a method of their prepared statements. The wrapper also gets the entry of `preparedStatements`.
+// Wraps a method of the prepared statements on the database at SQLITE_PATH. The wrapper also gets
+// the statement's entry in `preparedStatements`.
 function wrapStatement(prototype, name, wrapper) {
   wrap(prototype, name, function (args, proceed) {
     const prepared = preparedStatements.get(this)
@@ -398,7 +408,8 @@ function watchCallbackSqlite(Database) {
   const fileOf = (database) => database.filename
   for (const [name, outcomeOf] of [...EXECUTIONS, ['exec', ended]]) {
     wrapConnection(Database?.prototype, name, fileOf, (args, proceed) => {
-      // `exec` takes only its second argument for a callback.
+      // `exec` looks for a callback only in its second argument, so drop any other arguments before
+      // the callback is wrapped.
       if (name === 'exec') args.length = args[1] === undefined ? 1 : 2
       return runWithCallback(beginSqlite(args[0], args.slice(1)), args, proceed, outcomeOf)
     })
@@ -429,7 +440,8 @@ function watchModule([file], proceed) {
   return result
 }
 
-// The queries of postgres.js are promises. Those that are only fragments are never executed.
+// The queries of postgres.js that have been created and not sent yet. Each is a promise. One that
+// is only a fragment of another query is never executed.
 const unsent = new Set()
 
 function watchWrite(_, proceed) {

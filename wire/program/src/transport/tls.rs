@@ -36,7 +36,8 @@ fn configure() -> Result<Arc<ServerConfig>, Box<dyn Error>> {
         .with_no_client_auth()
         .with_single_cert(vec![generated.cert.der().clone()], key.into())?;
     config.alpn_protocols = vec![b"postgresql".to_vec()];
-    // PostgreSQL sends none either, and they would lie unread in an idle client's socket.
+    // Send no session tickets. PostgreSQL sends none either, and they would lie unread in the
+    // socket of an idle client.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
@@ -78,8 +79,11 @@ impl OptionalTls {
         }
     }
 
-    /// Processes the first bytes from a client of MySQL, like [`Transport::receive`]. The server
-    /// numbers its reply after the login that follows, so it does not miss the request.
+    /// Processes the first bytes from a MySQL client, like [`Transport::receive`], and starts TLS
+    /// if they are an `SSLRequest`.
+    ///
+    /// That packet is not passed on. The server does not need it, because it derives the sequence
+    /// number of its reply from the login packet that follows.
     fn negotiate_mysql(&mut self, bytes: Vec<u8>, plain: &mut Vec<u8>) -> bool {
         let may_be_request = bytes.iter().zip(&MYSQL_REQUEST_HEADER).all(|(a, b)| a == b);
         if may_be_request && bytes.len() < MYSQL_REQUEST_BYTES {
@@ -98,7 +102,8 @@ impl OptionalTls {
             self.phase = Phase::Negotiating(bytes);
             return false;
         }
-        // The server declines this one, and the client may then ask for TLS.
+        // Pass a request for GSS encryption on to the server, which declines it. The client may
+        // then ask for TLS.
         if bytes == GSS_REQUEST {
             plain.extend(bytes);
             return false;

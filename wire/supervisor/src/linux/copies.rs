@@ -1,4 +1,6 @@
-//! The private files of a view that has no overlay. `redirect` leads the calls of a program to them.
+//! Private copies of the files that a program changes, for systems on which no overlay file system
+//! can be mounted. The module `redirect` rewrites the program's system calls so that they use these
+//! copies.
 //!
 //! Just before a program first changes a path, that path becomes *private*: the real file, if there is one, is
 //! copied to the same path below a temporary directory, the *store*. From then on, only the store decides what is
@@ -30,24 +32,30 @@ const LINKS_MAX: usize = 40;
 #[derive(Debug)]
 pub(super) struct Copies {
     store: TempDir,
-    /// The store as a root directory, so that no symbolic link in it leads to a real file.
+    /// The directory `store`, opened so that paths are resolved as if it were the root directory.
+    /// No symbolic link in it can then lead to a real file.
     pub(super) tree: Tree,
-    /// The visible paths that have been made private.
+    /// The paths, as the program sees them, whose contents are now looked up in `store` instead of
+    /// the real file system.
     private: Mutex<BTreeSet<PathBuf>>,
-    /// The processes that have used the view.
+    /// The processes that have run with these private files.
     processes: Mutex<BTreeSet<Pid>>,
 }
 
 /// The result of [`Copies::resolve`].
 pub(super) struct Resolved {
-    /// The visible path without `..` and symbolic links, or the error for a directory on the way.
+    /// The path as the program sees it, without `..` and symbolic links, or the error that occurred
+    /// at one of its directories.
     pub(super) path: nix::Result<PathBuf>,
-    /// Whether the way has led through a private path, so that the kernel would come to another result.
+    /// Whether the resolution passed through a private copy. If so, the kernel, which sees only the
+    /// real files, would resolve the original path differently.
     pub(super) is_diverted: bool,
 }
 
 impl Copies {
-    /// Creates a store in `parent`, which must be a resolved path. It begins with the files of `base`.
+    /// Creates a temporary directory for the copies in `parent`, which must be an absolute path
+    /// without symbolic links. If `base` is given, the new directory starts with a copy of its
+    /// files.
     pub(super) fn create(parent: &Path, base: Option<&Copies>) -> io::Result<Copies> {
         let store = TempDir::with_prefix_in("files-", parent)?;
         let mut private = BTreeSet::new();
@@ -80,7 +88,9 @@ impl Copies {
         self.store().join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Returns the location of a resolved visible path.
+    /// Returns where the file that the program knows as `path` is really stored: in the directory
+    /// of the copies if the path is private, and otherwise at `path` itself. `path` must be free of
+    /// `..` and symbolic links.
     pub(super) fn location(&self, path: &Path) -> PathBuf {
         if self.is_private(path) {
             self.in_store(path)
@@ -89,7 +99,8 @@ impl Copies {
         }
     }
 
-    /// Returns the visible path of a location, if that is in the store.
+    /// Returns the path by which the program knows the private copy at `location`, or `None` if
+    /// `location` is not in the directory of the copies.
     pub(super) fn visible_path(&self, location: &Path) -> Option<PathBuf> {
         Some(Path::new("/").join(location.strip_prefix(self.store()).ok()?))
     }
@@ -110,7 +121,8 @@ impl Copies {
             } else if name != "." {
                 current.push(name);
             }
-            // The kernel names a private working directory by its location.
+            // If the working directory is a private copy, the kernel reports its path inside the
+            // store. Map that back to the path that the program sees.
             if current == self.store() {
                 current = "/".into();
                 is_diverted = true;
@@ -145,7 +157,9 @@ impl Copies {
         Resolved { path, is_diverted }
     }
 
-    /// Makes a resolved path private. If it is a directory, its [listing](Self::list) must be empty.
+    /// Copies the real file at `path`, if there is one, into the store. All later uses of that path
+    /// then go to the store. `path` must be free of `..` and symbolic links. A directory is copied
+    /// without its entries, so its [listing](Self::list) must be empty.
     ///
     /// # Errors
     /// Fails for a pipe, a socket or a device, or if the file cannot be copied. The path then stays real.
@@ -169,7 +183,8 @@ impl Copies {
         Ok(())
     }
 
-    /// Opens the directory of the store for a visible path, after creating it and its parents if necessary.
+    /// Opens the directory inside the store that corresponds to the program's `path`, after
+    /// creating it and its parents if necessary.
     ///
     /// # Errors
     /// Fails at a symbolic link, which a program in another view can have put into the store.
@@ -182,7 +197,8 @@ impl Copies {
         self.tree.open_with(path, flags)
     }
 
-    /// Returns whether the entries of a real directory may differ from those that a program is to see.
+    /// Returns whether `directory` or one of its entries has been made private. If so, the kernel's
+    /// listing of the real directory may differ from what the program should see.
     pub(super) fn has_changed_entries(&self, directory: &Path) -> bool {
         self.is_private(directory) || !self.private_entries(directory).is_empty()
     }
@@ -254,7 +270,8 @@ fn copy_file(from: &Path, original: &Metadata, to: &Path) -> io::Result<()> {
 fn copy_attributes(from: &Path, original: &Metadata, copy: &File) -> io::Result<()> {
     copy.set_modified(original.modified()?)?;
     let mut mode = original.mode() & 0o777;
-    // Only root can give a file away. Another user owns the copy, and needs the same access to it.
+    // Only root can change the owner of a file. For any other user, the copy belongs to that user,
+    // who must be able to write it if they could write the original.
     if fchown(copy, Some(original.uid()), Some(original.gid())).is_err() && is_writable(from) {
         mode |= 0o600;
     }

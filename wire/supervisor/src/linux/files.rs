@@ -1,8 +1,9 @@
 //! Watches the calls with which a program changes files in its view.
 //!
-//! The kernel keeps those changes from the real files. The supervisor finds out which file a denied
-//! change was for, denies the few that the kernel's mechanisms do not cover, and makes up for two
-//! limits of overlays.
+//! The kernel prevents those changes from reaching the real files. The supervisor records which
+//! file a denied change was for, and denies the few changes that the kernel's mechanisms do not
+//! cover. It also works around two limits of overlay mounts: they cannot copy a file of another
+//! user, and a file cannot be renamed from one of them to another.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, Permissions};
@@ -39,7 +40,7 @@ pub(super) const LOCK_COMMANDS: [i32; 4] = [
 /// The filter lets all others through.
 pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
 
-/// The number of files that [`FileLog::written`] holds.
+/// The maximum number of paths in [`FileLog::written`].
 const WRITTEN_MAX: usize = 256;
 
 /// Calls from Linux 6.13 that `libc` does not name.
@@ -49,26 +50,29 @@ pub(super) const SYS_REMOVEXATTRAT: i64 = 466;
 /// What a call does to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
-    /// Opens it, with the flags in this argument.
+    /// Opens the file. The value is the position of the argument that has the flags.
     Open(usize),
-    /// Opens it, with the flags at the address in this argument.
+    /// Opens the file with `openat2`. The value is the position of the argument that points to the
+    /// flags.
     OpenHow(usize),
-    /// Creates or truncates it, and opens it.
+    /// Creates or truncates the file, and opens it.
     Create,
-    /// Adds it to its directory or removes it.
+    /// Adds the file to its directory or removes it, as `mkdir` and `unlink` do.
     Entry,
-    /// Gives it this name.
+    /// Renames the file. The operand identifies the arguments that have the new name.
     Rename(Operand),
-    /// Changes its size, mode, owner, times or extended attributes, which Landlock does not cover.
+    /// Changes the file's size, mode, owner, times or extended attributes, which Landlock does not
+    /// cover.
     Attributes { follows_link: bool },
 }
 
 /// The arguments that name a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operand {
-    /// The path in this argument.
+    /// A path. The value is the position of that argument.
     Named(usize),
-    /// The descriptor of a directory in this argument, and the path in the next.
+    /// The descriptor of a directory and a path relative to it, as in `openat`. The value is the
+    /// position of the descriptor, and the path is the next argument.
     Relative(usize),
     /// The descriptor in the first argument.
     Opened,
@@ -151,7 +155,7 @@ pub(super) fn changed_path(call: &Call) -> Option<PathBuf> {
 pub(super) struct FileLog {
     /// See [`Supervisor::written_files`](super::Supervisor::written_files).
     pub(super) written: Vec<PathBuf>,
-    /// The device and the inode of each named pipe that it has created.
+    /// The device and the inode of each named pipe that the program has created.
     own_pipes: BTreeSet<(u64, u64)>,
     has_locked: bool,
 }
@@ -226,12 +230,13 @@ struct Change {
     flags: Option<i32>,
     /// The resolved path of the file, or its absolute path if its directory does not exist.
     path: PathBuf,
-    /// The same for its new name, if it is renamed.
+    /// For a rename, the new path of the file, resolved in the same way as `path`.
     destination: Option<PathBuf>,
 }
 
 impl Change {
-    /// Returns `None` if the call only reads, or names nothing that has a path.
+    /// Describes the change that a system call makes. Returns `None` if the call only reads, or if
+    /// it concerns something without a path, such as an anonymous pipe.
     fn read(call: &Call, view: &View) -> Option<Change> {
         let (_, operation, operand) = *CHANGES.iter().find(|change| change.0 == call.number)?;
         let flags = operation.open_flags(call);
@@ -253,12 +258,14 @@ impl Change {
         })
     }
 
-    /// Returns whether it concerns only the view's own directories.
+    /// Returns whether the change affects only the directories in which the view lets a program
+    /// change real files, such as its temporary directory.
     fn is_own(&self, view: &View) -> bool {
         view.owns(&self.path) && self.destination.iter().all(|path| view.owns(path))
     }
 
-    /// Lets the view save the files that it affects.
+    /// Has the view save the current state of the files that this change affects, so that the
+    /// change can be rolled back later.
     fn save_originals(&self, view: &View) {
         // `O_TMPFILE` names a directory, but changes none of its entries.
         let is_unnamed = |flags: i32| flags & libc::O_TMPFILE == libc::O_TMPFILE;
@@ -276,7 +283,9 @@ impl Change {
         }
     }
 
-    /// Returns the path that is to blame if the view has made the change fail.
+    /// Returns the path to report as denied if the view has made this change fail. For a rename
+    /// whose source is writable in the view, that is the destination. Otherwise it is the file
+    /// itself.
     fn obstacle(&self, view: &View) -> &Path {
         let is_writable = |path: &Path| {
             view.owns(path)
@@ -316,7 +325,8 @@ fn copy_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
     let (Some(parent), Some(name), true) = (to.parent(), to.file_name(), original.is_file()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    // The paths below begin in the view, and follow no link that could lead out of it.
+    // The following paths start at a descriptor that was opened in the view, and no symbolic link
+    // is followed from there. So they cannot lead to a real file.
     let parent = view.open_with(parent, OFlag::O_PATH)?;
     let temporary = descriptor_path(&parent).join(".rowlock-copy");
     let mut copy = File::create_new(&temporary)?;
@@ -331,8 +341,11 @@ fn copy_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
     result.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
-/// Renames a regular file from one overlay to another. The real directories may well be on one file
-/// system, as when an upload is moved from `/tmp` into the project.
+/// Moves a regular file from one overlay mount to another, by copying and then removing it.
+///
+/// The kernel rejects such a `rename` with `EXDEV`. The program does not expect that if the real
+/// directories are on one file system, as they may be when it moves an upload from `/tmp` into the
+/// project.
 fn move_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (from.parent(), from.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -378,19 +391,22 @@ impl State {
             return Err(Errno::EACCES);
         }
         change.save_originals(&view);
-        // An overlay cannot copy a file of a user or a group that the namespace does not know.
+        // An overlay cannot copy a file whose owner or group is not mapped in the user namespace.
+        // So replace such a file with a copy that the current user owns.
         if view.has_overlay()
             && !overlay::has_all_ids()
             && change.operation != Operation::Entry
             && file.is_some_and(|file| file.is_file() && is_foreign(&file))
         {
-            // After a failure, the call itself fails.
+            // If the copy fails, the program's system call fails too, and that is reported.
             let _ = copy_within(&view, &change.path, &change.path);
         }
         Ok(Answer::Change(*call, OnExit::EndChange(*call)))
     }
 
-    /// Returns whether data written to a file leaves the view even on a read-only mount.
+    /// Returns whether writing to a file has an effect outside the sandbox, which a read-only mount
+    /// does not prevent. That applies to a named pipe that the program did not create, to a device
+    /// other than harmless ones such as `/dev/null`, and to a system-wide setting in `/proc`.
     fn leads_outside(&self, path: &Path, file: &Metadata) -> bool {
         let kind = file.file_type();
         if kind.is_fifo() {

@@ -51,8 +51,9 @@ const IDENTITY: [i64; 5] = [
     libc::SYS_waitid,
 ];
 
-/// Compiles the filter for the network, for a view if there is going to be one, and for each other
-/// feature that `config` asks for.
+/// Compiles the seccomp filter that selects the system calls to intercept. It always selects the
+/// network calls. It adds the calls that change files or reach other processes if `has_view` is
+/// true, and the calls for each other feature that `config` enables.
 pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, BackendError> {
     let Config {
         environment,
@@ -78,7 +79,7 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
         let commands = LOCK_COMMANDS.into_iter().chain([libc::F_GETLK]);
         let locks = commands.map(|command| rule(1, SeccompCmpOp::Eq, command));
         rules.insert(libc::SYS_fcntl, locks.collect::<Result<_, _>>()?);
-        // Some versions of the C library implement `fstat` in this way.
+        // Some versions of the C library implement `fstat` as `newfstatat` with `AT_EMPTY_PATH`.
         let of_descriptor = rule(3, SeccompCmpOp::Eq, libc::AT_EMPTY_PATH)?;
         rules.insert(libc::SYS_newfstatat, vec![of_descriptor]);
         rules.insert(

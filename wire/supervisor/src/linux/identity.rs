@@ -59,7 +59,8 @@ impl State {
         })
     }
 
-    /// Answers `getppid`. The parent of the first process is reported as 1 less than it.
+    /// Answers `getppid` with a virtual process ID. The program's first process has no supervised
+    /// parent, so it gets its own virtual ID minus 1.
     pub(super) fn parent_pid(&self, call: &Call) -> i64 {
         let parent = self.threads[&call.tid].parent;
         parent.map_or(self.first_pid() - 1, |pid| {
@@ -81,7 +82,8 @@ impl State {
         Answer::Change(changed, OnExit::TranslatePid)
     }
 
-    /// Replaces the real process ID that a call has returned, and gives its result.
+    /// Replaces the real process ID that a system call has returned, or has written to memory as
+    /// `waitid` does, with the virtual one. Returns the result that the program is to see.
     pub(super) fn translate_result(&self, call: &Call, result: i64) -> i64 {
         match call.number {
             libc::SYS_waitid => {
@@ -98,7 +100,8 @@ impl State {
         }
     }
 
-    /// Fills a buffer from the thread's own stream, which other threads do not disturb.
+    /// Fills a buffer of the program with seeded random bytes. Each thread has its own generator,
+    /// so its bytes do not depend on how many bytes other threads have requested.
     pub(super) fn fill_random(&mut self, tid: Pid, address: u64, size: u64) -> nix::Result<Answer> {
         let mut bytes = vec![0; size.min(RANDOM_BYTES_MAX) as usize];
         self.thread(tid).random.fill_bytes(&mut bytes);
@@ -117,8 +120,12 @@ impl State {
         }
     }
 
-    /// Hides the vDSO from a program that has just been loaded, and seeds `AT_RANDOM` if it has a seed.
-    /// The stack holds `argc`, two null-terminated lists and the auxiliary vector; see getauxval(3).
+    /// Hides the vDSO from a program that has just been loaded, so that it has to make system calls
+    /// to read the clocks. If the program has a seed, also replaces the random bytes of `AT_RANDOM`
+    /// with seeded ones.
+    ///
+    /// The stack holds `argc`, two null-terminated lists and the auxiliary vector; see
+    /// getauxval(3).
     pub(super) fn patch_auxiliary_vector(&mut self, tid: Pid) -> nix::Result<()> {
         let memory = Memory(tid);
         let mut address = ptrace::getregs(tid)?.rsp + 8;

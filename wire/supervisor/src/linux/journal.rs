@@ -27,7 +27,8 @@ enum Original {
 #[derive(Debug)]
 struct SavedFile {
     length: u64,
-    /// `None` while it has only been appended to, which spares copying a log.
+    /// The contents at the checkpoint. This is `None` as long as the file has only been appended
+    /// to, because truncating it to `length` then restores it. That avoids copying large logs.
     contents: Option<Vec<u8>>,
     permissions: Permissions,
     modified: SystemTime,
@@ -37,7 +38,8 @@ struct SavedFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Modification {
     Append,
-    /// It gets another name, and so does everything in it.
+    /// The file or directory is renamed, or is replaced by a rename. Renaming a directory also
+    /// changes the paths of all files in it.
     Move,
     Other,
 }
@@ -46,11 +48,13 @@ pub(super) enum Modification {
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     originals: BTreeMap<PathBuf, Original>,
-    /// Whether a change cannot be undone.
+    /// Whether the original state of a changed file could not be saved, so that a rollback must
+    /// fail.
     has_gap: bool,
 }
 
-/// A name in an open directory of a view. It follows no link that could lead to a real file.
+/// A directory entry in a view, addressed through an open descriptor of its parent directory. The
+/// parent is resolved inside the view, so a symbolic link on the way cannot lead to a real file.
 struct Entry {
     _directory: File,
     path: PathBuf,
@@ -98,7 +102,7 @@ impl Original {
         let is_kept = match self {
             Original::Absent | Original::Link(_) => false,
             Original::Directory(_) => current.is_dir(),
-            // A program may have it open.
+            // Restore the file in place if possible, because a running program may have it open.
             Original::File(saved) => {
                 current.is_file() && (current.nlink() == 1 || saved.contents.is_none())
             }
@@ -172,7 +176,8 @@ impl Journal {
         if self.has_gap {
             return Err(io::Error::other("a change to a file cannot be undone"));
         }
-        // A directory precedes its entries in this order.
+        // In the sorted map, a directory precedes its entries. So remove in reverse order, and
+        // restore in forward order.
         for (path, original) in self.originals.iter().rev() {
             original.make_room(tree, path)?;
         }

@@ -1,9 +1,10 @@
 //! Chooses the directories that get an overlay.
 //!
-//! One overlay cannot cover everything. In a user namespace, the kernel refuses one on a directory
-//! that has a mount below it, and cannot copy a directory whose owner or group the namespace does not
-//! know. So each topmost directory that we may write to gets its own. A mistake here costs no safety:
-//! what has no overlay is read-only.
+//! A single overlay cannot cover the whole file system. In a user namespace, the kernel rejects an
+//! overlay on a directory that has a mount below it, and cannot copy a directory whose owner or
+//! group is not mapped in the namespace. So each topmost directory that the current user may write
+//! to gets its own overlay. Missing a directory is safe, because everything without an overlay is
+//! read-only.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsString;
@@ -17,16 +18,19 @@ use nix::unistd::{AccessFlags, access, getegid, geteuid};
 
 use super::listeners::read;
 
-/// The number of overlays, each of which adds to the cost of every run.
+/// The maximum number of overlay mounts. Each one has to be mounted again for every run.
 const ROOTS_MAX: usize = 48;
 
-/// How deep the search goes away from the likely places. This reaches `/var/log/NAME`.
+/// How many levels below `/` to search for writable directories, apart from the paths to the
+/// working, temporary and home directories. This depth includes `/var/log/NAME`.
 const DEPTH_MAX: usize = 3;
 
-/// The number of directories in the working directory that are examined for their owner.
+/// The maximum number of directories that are checked for having another owner. Most of them are
+/// below the working directory.
 const EXAMINED_MAX: usize = 1_000;
 
-/// The file systems without a block device that hold ordinary files and answer at once.
+/// The types of file system that have no block device, but are local and store ordinary files,
+/// unlike `proc` or a network file system.
 const LOCAL_FILE_SYSTEMS: [&str; 3] = ["overlay", "tmpfs", "zfs"];
 
 #[derive(Debug)]
@@ -38,7 +42,9 @@ pub(super) struct Layout {
 #[derive(Debug)]
 pub(super) struct Root {
     pub(super) directory: Directory,
-    /// The directories below it that the overlay could not copy, and their parents, parents first.
+    /// The directories below this one that belong to another user or group, together with their
+    /// parents, with parents first. The overlay could not copy them when a file in them changes, so
+    /// they are created in its upper layer in advance.
     pub(super) foreign: Vec<Directory>,
 }
 
@@ -47,7 +53,8 @@ pub(super) struct Root {
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) mode: u32,
-    /// The user and the group, or `None` if the copy has to be ours.
+    /// The user ID and the group ID of the real directory. `None` if the user namespace maps only
+    /// the current user, who must then own the copy.
     pub(super) owner: Option<(u32, u32)>,
 }
 
@@ -65,7 +72,8 @@ impl Directory {
         let real = path.metadata().ok()?;
         let mut mode = real.mode() & 0o7777;
         if !has_all_ids {
-            // As its owner, we get the rights that we have to the real one.
+            // The current user will own the copy, so set its owner bits to the access that this
+            // user has to the real directory.
             let write = if is_writable(path) { 0o200 } else { 0 };
             mode = mode & !0o700 | 0o500 | write;
         }
@@ -78,7 +86,8 @@ impl Directory {
 }
 
 impl Layout {
-    /// Returns the layout for programs that run in `working_directory`. It is chosen only once.
+    /// Returns the directories that get an overlay for programs that run in `working_directory`.
+    /// The result is cached for each working directory.
     pub(super) fn around(working_directory: &Path, has_all_ids: bool) -> Arc<Layout> {
         static CHOSEN: Mutex<BTreeMap<PathBuf, Arc<Layout>>> = Mutex::new(BTreeMap::new());
         let directory = fs::canonicalize(working_directory).unwrap_or_else(|_| "/".into());
@@ -158,8 +167,12 @@ fn subdirectories(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Returns the topmost writable directories without a mount below them. Those at one of the `places`
-/// come first, and then those nearest to the top.
+/// Returns the topmost writable directories that have no mount below them, up to `ROOTS_MAX` of
+/// them.
+///
+/// `places` are the directories in which a program is most likely to write, starting with its
+/// working directory. Results that contain one of the `places`, or lie inside the working
+/// directory, come first. Within each group, those closest to `/` come first.
 fn find_roots(
     mounts: &Mounts,
     places: &[PathBuf],
@@ -187,7 +200,7 @@ fn find_roots(
         if is_split || path.components().count() <= DEPTH_MAX {
             next.extend(subdirectories(&path));
         }
-        // The directories on the way to a place need not be readable.
+        // Always descend toward the `places`, even through a directory that cannot be listed.
         for place in places {
             let mut way = place.ancestors();
             next.extend(
@@ -205,7 +218,9 @@ fn find_roots(
     roots
 }
 
-/// Returns the foreign directories at the `places` and in the first of them, with all their parents.
+/// Returns the directories that belong to another user or group, together with all their parents.
+/// It examines the `places`, their ancestors, and the directories below the first place, which is
+/// the working directory.
 fn foreign_directories(places: &[PathBuf], mounts: &Mounts) -> BTreeSet<PathBuf> {
     let mut examined = Vec::from_iter(
         places

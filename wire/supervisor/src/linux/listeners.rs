@@ -18,7 +18,8 @@ const TCP_LISTEN: &str = "0A";
 /// The type of a datagram socket in `/proc/net/unix`.
 const UNIX_DATAGRAM: &str = "0002";
 
-/// Returns the IDs of the processes or threads in a directory of `/proc`.
+/// Returns the entries with numeric names in a directory of `/proc`. Depending on the directory,
+/// they are process IDs, thread IDs or file descriptors.
 pub(super) fn numbered_entries(directory: &str) -> Vec<Pid> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -70,7 +71,7 @@ fn resolve(pid: Pid, path: &Path) -> PathBuf {
     }
 }
 
-/// A Unix socket, whatever name it is given.
+/// The identity of a Unix socket. It is the same for all paths that lead to the socket's file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SocketId {
     File { device: u64, inode: u64 },
@@ -87,7 +88,8 @@ impl From<&Metadata> for SocketId {
 }
 
 impl SocketId {
-    /// Returns the socket that `pid` calls `address`, unless its file does not exist.
+    /// Identifies the Unix socket that the process `pid` would reach at `address`. Returns `None`
+    /// for an IP address, or if the socket's file does not exist.
     pub(super) fn of(pid: Pid, address: &Address) -> Option<SocketId> {
         match address {
             Address::Path(path) => SocketId::of_file(&resolve(pid, path)),
@@ -116,8 +118,9 @@ pub(super) fn is_datagram_socket(call: &Call) -> bool {
 
 /// Returns whether a socket is one through which the C library looks up names or writes logs.
 ///
-/// These differ between systems, but each has its path compiled into the C library or into one of
-/// the modules that it loads for lookups; see nss(5).
+/// The paths of such sockets differ between systems, but each is compiled into the C library or
+/// into one of the modules that it loads for lookups; see nss(5). So this function searches those
+/// files for the path.
 pub(super) fn is_system_socket(tid: Pid, address: &Address) -> bool {
     static ANSWERS: Mutex<BTreeMap<(String, PathBuf), bool>> = Mutex::new(BTreeMap::new());
     let Address::Path(socket) = address else {
@@ -144,12 +147,14 @@ fn is_c_library(file: &str) -> bool {
 
 /// Returns whether a binary file has the beginning of an absolute path among its constants.
 ///
-/// A compiler may copy a string from pieces of a word each, and a module may add the name of a socket
-/// to that of a directory. So this looks only for the first two words of the path.
+/// A compiler may split a string constant into pieces of 8 bytes, and a library may store only the
+/// directory and append the name of the socket at run time. So this function looks only for the
+/// first two 8-byte pieces of the path, each on its own.
 fn contains_path(file: &[u8], path: &Path) -> bool {
     let (words, _) = path.as_os_str().as_bytes().as_chunks::<8>();
     let occurs = |word: &[u8; 8]| file.windows(word.len()).any(|window| window == word);
-    // A single word would also match any socket directly in a directory such as `/var/run`.
+    // A single piece of 8 bytes would also match any socket directly in a directory such as
+    // `/var/run`.
     let is_distinct = words.len() > 1 || path.as_os_str().len() == 8;
     path.is_absolute() && is_distinct && words.iter().take(2).all(occurs)
 }

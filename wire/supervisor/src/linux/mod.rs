@@ -4,10 +4,12 @@
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
-//! * `ports` moves the fixed ports of a server.
+//! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
-//! * `view` keeps changes from the real files, with the mounts of `overlay`, which `layout` chooses.
-//! * Without user namespaces, `redirect` leads the calls that `paths` describes to the files of `copies` instead.
+//! * `view` protects the real files from changes, with the mounts that `overlay` makes on the
+//!   directories that `layout` chooses.
+//! * Without user namespaces, `redirect` instead rewrites the calls that `paths` describes, so that
+//!   they use the private files of `copies`.
 //! * `journal` undoes the changes in a view.
 
 mod copies;
@@ -52,8 +54,9 @@ use crate::{Config, Usage, sys};
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
 ///
-/// The clocks stand still, apart from tiny steps that keep successive readings distinct. Move them
-/// only while all threads of the program sleep, or its behavior depends on timing.
+/// Virtual clocks advance only when the caller advances them, apart from tiny steps that keep
+/// successive readings distinct. Advance them only while all threads of the program sleep.
+/// Otherwise the program's behavior depends on real timing.
 #[derive(Debug)]
 pub struct Supervisor {
     leader: Pid,
@@ -96,11 +99,16 @@ impl Supervisor {
         })
     }
 
-    /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
-    /// Until a process that has installed it is supervised, it can reach no socket, and if the filter
-    /// is for a program that `has_view`, it can open no file for writing. The view of `config` need not exist yet.
-    /// If that view exists and has no overlay, the process cannot look up any path either.
-    /// With the filter for a program on SQLite, the process cannot even write to a file or close it until then.
+    /// Returns the seccomp filter that a process must install before [`attach`](Self::attach), as
+    /// an array of `sock_filter`. `has_view` says whether the program will get a [`View`], which
+    /// need not exist in `config` yet.
+    ///
+    /// The system calls that the filter selects fail until the process is supervised. Until then:
+    ///
+    /// * The process cannot reach any socket.
+    /// * With `has_view`, it cannot open a file for writing.
+    /// * If `config` has a view without an overlay, it cannot look up any path.
+    /// * If `config` has a SQLite database, it cannot even write to a file or close one.
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.
@@ -120,7 +128,9 @@ impl Supervisor {
         Supervisor::start(config, move |state| state.seize(leader).map(|()| leader))
     }
 
-    /// Calls `begin` on a new thread, which then serves the tracees. No other thread may do that.
+    /// Starts the tracer thread. It calls `begin`, which starts the program or attaches to it, and
+    /// then handles the program's ptrace stops. Both must happen on one thread, because ptrace
+    /// accepts requests only from the thread that is the tracer.
     fn start(
         config: Config,
         begin: impl FnOnce(&mut State) -> io::Result<Pid> + Send + 'static,
@@ -132,7 +142,8 @@ impl Supervisor {
         let shared_bell = Arc::clone(&bell);
         let (send_leader, leader) = mpsc::channel();
         let trace = move || {
-            // This consumes the command, which holds the program's ends of its pipes.
+            // `begin` drops the `Command`, which closes this process's copies of the program's ends
+            // of its pipes.
             let leader = begin(&mut lock(&shared));
             let _ = send_leader.send((leader, gettid()));
             tracer::run(&shared, &shared_bell);
@@ -153,13 +164,17 @@ impl Supervisor {
         self.leader.as_raw()
     }
 
-    /// Returns the real IDs of the process and the thread for each thread that is not
-    /// [held](Self::held_threads). While these sleep, the supervisor has nothing to do either.
-    /// Returns `None` while a turn is being passed, and once the program has ended.
+    /// Returns the real process ID and thread ID of each thread that the supervisor is not [holding
+    /// back](Self::held_threads). If all of these threads sleep, the supervisor has no work pending
+    /// either.
+    ///
+    /// Returns `None` while the supervisor is switching to another thread after
+    /// [`pass_turn`](Self::pass_turn), and once the program has ended.
     pub fn free_threads(&self) -> Option<Vec<(i32, i32)>> {
         let state = lock(&self.state);
         if state.turn.is_over {
-            // The signal is lost if it arrives just before the tracer begins to wait.
+            // Wake the tracer again. The signal from `pass_turn` is lost if it arrives just before
+            // the tracer begins to wait.
             sys::wake_tracer(self.tracer_id);
             return None;
         }
@@ -173,26 +188,32 @@ impl Supervisor {
         lock(&self.state).threads.is_empty()
     }
 
-    /// Returns a descriptor that becomes readable when a thread begins a timed wait, is held or
-    /// exits, until [`reset_bell`](Self::reset_bell) is called.
+    /// Returns a descriptor that the caller can poll to learn that the program may have become
+    /// idle. It becomes readable when a thread begins a timed wait, is held back by the supervisor,
+    /// or exits. It stays readable until [`reset_bell`](Self::reset_bell) is called.
     pub fn bell(&self) -> BorrowedFd<'_> {
         self.bell.as_fd()
     }
 
-    /// Makes the [`bell`](Self::bell) unreadable.
+    /// Clears the pending notifications on the [`bell`](Self::bell) descriptor, so that polling it
+    /// blocks again.
     pub fn reset_bell(&self) {
         let _ = rustix::io::read(&self.bell, &mut [0; 8]);
     }
 
-    /// Returns the real IDs of the threads that are stopped until it is their turn. In a virtual
-    /// environment, threads run one at a time, except those of a managed runtime such as the JVM.
+    /// Returns the real IDs of the threads that could run, but that the supervisor keeps stopped
+    /// until [`pass_turn`](Self::pass_turn) selects them.
+    ///
+    /// In a virtual environment, the threads of a program run one at a time, so that their order is
+    /// reproducible. The threads of a managed runtime such as the JVM are exempt.
     pub fn held_threads(&self) -> Vec<i32> {
         let state = lock(&self.state);
         state.held().map(|(_, tid, _)| tid.as_raw()).collect()
     }
 
-    /// Lets the next of the [`held_threads`](Self::held_threads) run, and returns whether there is
-    /// one. Their order is reproducible if all other threads sleep during each call.
+    /// Switches to the next of the [`held_threads`](Self::held_threads), which are waiting to run.
+    /// Returns `false` if no thread is waiting. The order of the threads is reproducible as long as
+    /// all other threads sleep during each call.
     pub fn pass_turn(&self) -> bool {
         let mut state = lock(&self.state);
         let is_waiting = state.held().next().is_some();
@@ -220,8 +241,9 @@ impl Supervisor {
         clock.elapsed = clock.elapsed.max(elapsed);
     }
 
-    /// Sets the wall clock, in microseconds since 1970-01-01 UTC. The readings of each thread
-    /// ascend from there by a microsecond, for less than a millisecond in total.
+    /// Sets the virtual wall clock, in microseconds since 1970-01-01 UTC. Each reading by a thread
+    /// is one microsecond later than that thread's previous one, until the readings level off less
+    /// than a millisecond after `micros`.
     pub fn set_wall_clock(&self, micros: i64) {
         lock(&self.state).clock.set_wall(micros);
     }
@@ -247,25 +269,31 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
-    /// Resumes a [stopped](crate::sqlite::Stop) thread of a program on SQLite. The program must be idle.
+    /// Resumes a thread that the scheduler for SQLite has [stopped](crate::sqlite::Stop), as before
+    /// a transaction. `thread` is the number from that stop. The program must be idle.
     pub fn proceed(&self, thread: usize) {
         lock(&self.state).proceed(thread);
     }
 
-    /// Sets whether the timed waits that are now in progress are held. One that is held does not count as
-    /// a timer, so only an event can end it.
+    /// Suspends the timeouts of all waits that are now in progress, or reinstates them if `is_held`
+    /// is false. [`next_deadline`](Self::next_deadline) and [`expire_next`](Self::expire_next)
+    /// ignore a suspended timeout, so only an event such as input can end that wait. Waits that
+    /// begin later are not affected.
     pub fn hold_waits(&self, is_held: bool) {
         lock(&self.state).hold_waits(is_held);
     }
 
-    /// Declares that the program has finished starting. A runtime writes logs and caches while it
-    /// starts, and does without them, so only later changes are [essential](crate::Attempt).
+    /// Declares that the program has finished starting.
+    ///
+    /// A runtime tries to write logs and caches while it starts, and works just as well if that is
+    /// denied. So a denied change counts as [essential](crate::Attempt) to the program's work only
+    /// after this call.
     pub fn begin_work(&self) {
         lock(&self.state).is_working = true;
     }
 
-    /// Lets go of the processes that the first one creates from now on, so that other supervisors can
-    /// [`attach`](Self::attach) to them.
+    /// Stops tracing the child processes that the program's first process creates from now on, so
+    /// that other supervisors can [`attach`](Self::attach) to them. A fork server needs this.
     pub fn release_children(&self) {
         lock(&self.state).releases_children = true;
     }

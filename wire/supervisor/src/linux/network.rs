@@ -18,8 +18,9 @@ use super::listeners::{self, SocketId};
 use super::tracer::{Answer, Call, OnExit, State};
 use crate::{Address, DNS_PORT, Network, Target, sys};
 
-/// Returns the address that a call names, unless it has none or one of another family. A call whose
-/// address cannot be read fails.
+/// Returns the socket address in the arguments of a system call. Returns `None` if the call has no
+/// address, or if that is neither an IP address nor a Unix socket. Fails if the address cannot be
+/// read from the program's memory.
 pub(super) fn destination(call: &Call) -> nix::Result<Option<Address>> {
     let memory = call.memory();
     let args = call.args;
@@ -57,19 +58,25 @@ pub(super) fn destination(call: &Call) -> nix::Result<Option<Address>> {
     })
 }
 
-/// What becomes of a call that names an address.
+/// The supervisor's decision about a system call that connects or sends to an address.
 enum Access {
-    /// It reaches the program itself or this process.
+    /// The call is allowed, and reaches the program itself or Rowlock.
     Internal,
-    /// It reaches someone else, which counts as the use of a service or not.
+    /// The call is allowed, and reaches a socket outside the program and Rowlock. `is_service` says
+    /// whether the address is to be reported as a service that the program has used.
     External { is_service: bool },
-    /// It fails.
+    /// The call fails with `ENETUNREACH`. `is_connection` is false for a datagram or a DNS query,
+    /// whose failure programs usually tolerate.
     Denied { is_connection: bool },
-    /// It is a datagram, which seems to be sent. A logger would report a failure, or give up.
+    /// The call is on a Unix datagram socket. It appears to succeed, but the data is dropped. Such
+    /// sockets are typically used for logging, and a logger would report an error or stop if the
+    /// call failed.
     Discarded,
-    /// It names a Unix socket that does not exist.
+    /// The call names a Unix socket that does not exist.
     Missing,
-    /// It is the C library's, which then uses other means, such as files to look up a name.
+    /// The socket is one that the C library uses for name lookups or for logging. The call does not
+    /// reach it, and no denial is recorded. The library falls back on other means, such as reading
+    /// `/etc/passwd`.
     System,
 }
 
@@ -100,7 +107,8 @@ fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
 fn sink_address() -> Option<&'static [u8]> {
     static ADDRESS: OnceLock<Option<Vec<u8>>> = OnceLock::new();
     let open = || -> io::Result<Vec<u8>> {
-        // The address replaces another in place, so it must be no longer than `/dev/log`.
+        // This address overwrites another one in the program's memory, so it must be no longer than
+        // a short path such as `/dev/log`.
         let name = format!("r{:06x}", std::process::id());
         let address = std::os::unix::net::SocketAddr::from_abstract_name(&name)?;
         let socket = UnixDatagram::bind_addr(&address)?;
@@ -156,7 +164,8 @@ impl State {
         } else if let Address::Path(path) = address
             && let Some(path) = absolute_path(call.tid, libc::AT_FDCWD, &path)
         {
-            // The address of a socket is too short to be redirected, so the kernel has seen the real files.
+            // A socket address has no room for the longer path of a private copy, so `bind` is not
+            // redirected, and the kernel has resolved the path among the real files.
             let copies = self
                 .config
                 .view
@@ -209,9 +218,12 @@ impl State {
         Ok(answer)
     }
 
-    /// Returns how to restore the address of a `connect`, if another thread is in one with the same
-    /// buffer and has overwritten it. Only the last of them may restore it, or the kernel could read
-    /// the original address for the others.
+    /// Checks whether another thread of the process is in a redirected `connect` that uses the same
+    /// address buffer as `call`. If so, the supervisor has already overwritten that buffer, and
+    /// this returns the action that restores it.
+    ///
+    /// Only the last of these threads to return may restore the buffer. Otherwise the kernel could
+    /// read the original address for the remaining threads.
     pub(super) fn overwritten_address(&self, call: &Call) -> Option<OnExit> {
         let process = self.threads.get(&call.tid)?.process;
         let siblings = self.threads.values().filter(|t| t.process == process);
@@ -223,7 +235,9 @@ impl State {
         Some(on_exit)
     }
 
-    /// Returns the address for which a local one stands, if that is an alias or a port that has moved.
+    /// Returns the address to connect to instead of the local address `to`, if its port is
+    /// redirected. That is the case if the port is one of `network.aliases`, or if the program
+    /// asked to bind it and now listens on another port instead.
     fn substitute(&self, to: SocketAddr, network: &Network) -> Option<SocketAddr> {
         if let Some((_, port)) = network.aliases.iter().find(|alias| alias.0 == to.port()) {
             return Some((Ipv4Addr::LOCALHOST, *port).into());
@@ -242,7 +256,8 @@ impl State {
             && is_local(&to)
             && to.port() == server.port()
         {
-            // `localhost` also stands for ::1, where another server may have the same port.
+            // `localhost` also resolves to ::1, where an unrelated server may listen on the same
+            // port.
             return if to.ip() == server.ip() || to.ip() == Ipv4Addr::UNSPECIFIED {
                 Ok((Access::Internal, Answer::Proceed))
             } else {
@@ -273,7 +288,8 @@ impl State {
             && call.number == libc::SYS_connect
             && is_connection
         {
-            // A redirection to another port leads to this process.
+            // A redirection to another port leads to a listener of Rowlock. One that keeps the port
+            // only changes ::1 to 127.0.0.1, and leads to the service itself.
             return Ok(match redirect(call, target) {
                 Ok(answer) if target.port() != to.port() => (Access::Internal, answer),
                 Ok(answer) => (external, answer),
@@ -306,7 +322,8 @@ impl State {
         {
             return Access::Internal;
         }
-        // In a view with an overlay, a socket's file is a copy that nobody listens on.
+        // An overlay shows the file of a real socket under another identity, and connections to
+        // that file do not reach the listener. So look up the real file.
         let real_path = match (address, &self.config.view) {
             (Address::Path(path), Some(view)) if view.has_overlay() => {
                 let path = absolute_path(call.tid, libc::AT_FDCWD, path);
@@ -362,7 +379,8 @@ impl State {
         in_view().or_else(|| SocketId::of(tid, address))
     }
 
-    /// Puts the real file at `path` into the view. Returns whether that has succeeded.
+    /// Mounts the real socket file at `path` into the program's view, so that the program can
+    /// connect to it. Returns whether that succeeded.
     fn expose(&self, path: &Path) -> bool {
         let view = self.config.view.as_ref();
         view.is_some_and(|view| view.expose(path).is_ok())

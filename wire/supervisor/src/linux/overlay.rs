@@ -22,7 +22,8 @@ use crate::{ViewConfig, sys};
 #[derive(Debug)]
 struct UserNamespace {
     descriptor: OwnedFd,
-    /// Whether it knows all users and groups, which takes root. Otherwise it knows only ours.
+    /// Whether all user and group IDs are mapped into the namespace, which requires root. Otherwise
+    /// only the IDs of the current user are mapped.
     has_all_ids: bool,
 }
 
@@ -39,7 +40,8 @@ impl UserNamespace {
     }
 
     fn create() -> io::Result<UserNamespace> {
-        // Only a process outside the namespace can map the IDs of others, while one is inside.
+        // Only a process outside the namespace can map the IDs of other users, and it needs a
+        // process inside to do so. This shell stays there until its standard input is closed.
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "read _"]).stdin(Stdio::piped());
         sys::unshare_user_on_exec(&mut command);
@@ -49,7 +51,9 @@ impl UserNamespace {
         namespace
     }
 
-    /// Maps each ID to itself in the new namespace of the process with this directory in `/proc`.
+    /// Sets up the new user namespace of the process whose directory in `/proc` is `process`, and
+    /// opens it. Each user and group ID is mapped to itself: all IDs if the caller is root, and
+    /// otherwise only the caller's own.
     fn of(process: &Path) -> io::Result<UserNamespace> {
         let map_all = |name: &str| {
             let ranges = fs::read_to_string(Path::new("/proc/self").join(name))?;
@@ -70,8 +74,8 @@ impl UserNamespace {
         })
     }
 
-    /// Makes each kind of mount that a view needs. A security module may allow the namespace, and
-    /// then nothing in it.
+    /// Tests whether each kind of mount that a view needs works in this namespace. A security
+    /// module such as AppArmor may allow creating a user namespace, but forbid all mounts in it.
     fn try_mounts(&self) -> io::Result<()> {
         self.with_new_mounts(None, || {
             let store = Path::new("/dev");
@@ -84,7 +88,9 @@ impl UserNamespace {
         })
     }
 
-    /// Calls `body` with a private copy of the mounts of `source`, or else of this process.
+    /// Calls `body` in a helper process that has joined this user namespace and has a new mount
+    /// namespace. That starts as a copy of the mount namespace `source`, or of the one of this
+    /// process if `source` is `None`.
     fn with_new_mounts<T>(
         &self,
         source: Option<&OwnedFd>,
@@ -104,7 +110,9 @@ impl UserNamespace {
     }
 }
 
-/// Returns a map in which each of the IDs that exist under the map `ranges` stands for itself.
+/// Returns the text for a `uid_map` or `gid_map` file that maps each available ID to itself.
+/// `ranges` is the text of the current process's own map, whose first and third columns say which
+/// IDs are available.
 fn identity_map(ranges: &str) -> String {
     let mut map = String::new();
     for range in ranges.lines() {
@@ -127,14 +135,16 @@ pub(super) fn has_all_ids() -> bool {
 /// The changes that were made in an [`Overlay`].
 #[derive(Debug)]
 pub(super) struct Layer {
-    /// A mount namespace that has them at `store`, and the real files everywhere else.
+    /// A mount namespace in which the changed files are mounted at `store`, and all other paths
+    /// show the real files. This descriptor keeps that mount alive.
     namespace: OwnedFd,
     store: PathBuf,
     layout: Arc<Layout>,
 }
 
 impl Layer {
-    /// Opens the directory with the changes below `root`, for a caller in a copy of its namespace.
+    /// Opens the directory that holds this layer's changes to the files below `root`, if there is
+    /// one. The caller must be in a copy of the layer's mount namespace.
     fn open(&self, root: &Root) -> Option<File> {
         let mut roots = self.layout.roots.iter();
         let at = roots.position(|candidate| candidate.directory.path == root.directory.path)?;
@@ -181,10 +191,12 @@ impl Overlay {
             // Whatever gets no overlay stays read-only.
             sys::make_mounts_read_only(Path::new("/"))?;
             sys::make_mount_writable(&store)?;
-            // A process sets its name and other properties there.
+            // `/proc` must be writable, because a process sets its name and other properties
+            // through it.
             let _ = sys::make_mount_writable(Path::new("/proc"));
 
-            // One of the overlays hides the store.
+            // Open the store now and use its descriptor, because one of the overlays will hide its
+            // path.
             let store = File::open(&store)?;
             let mut covered = Vec::new();
             for (at, (root, base)) in layout.roots.iter().zip(&bases).enumerate() {
@@ -236,7 +248,8 @@ impl Overlay {
         })
     }
 
-    /// Mounts the real file at `path` over its copy.
+    /// Bind-mounts the real file at `path`, read-only, over the same path in the overlay. A program
+    /// needs this to connect to a real Unix socket.
     pub(super) fn expose(&self, path: &Path) -> io::Result<()> {
         self.user.with_new_mounts(None, || {
             let real = sys::clone_mount(path)?;
@@ -256,7 +269,8 @@ fn mount_memory(path: &Path) -> nix::Result<()> {
     mount(kind, path, kind, MsFlags::empty(), Some("mode=700"))
 }
 
-/// Mounts an overlay on a root, whose changes go to the new directory `place`.
+/// Mounts an overlay on the directory `root`, and stores its changes in the new directory `place`.
+/// `base` is a directory with earlier changes, which the overlay shows on top of the real files.
 fn cover(root: &Root, base: Option<&File>, place: &Path) -> io::Result<()> {
     let upper = place.join("upper");
     fs::create_dir(place)?;
@@ -271,7 +285,7 @@ fn cover(root: &Root, base: Option<&File>, place: &Path) -> io::Result<()> {
     mount_overlay(&root.directory.path, base, place)
 }
 
-/// Creates a directory at `path` that stands for a real one.
+/// Creates an empty directory at `path` with the mode and, if it is given, the owner of `real`.
 fn imitate(real: &Directory, path: &Path) -> io::Result<()> {
     fs::create_dir(path)?;
     if let Some((user, group)) = real.owner {
@@ -282,7 +296,8 @@ fn imitate(real: &Directory, path: &Path) -> io::Result<()> {
 
 /// Mounts an overlay on `path`, whose changes go to the directory `upper` in `place`.
 fn mount_overlay(path: &Path, base: Option<&File>, place: &Path) -> io::Result<()> {
-    // In the options, a real path would need escapes.
+    // Name the directories by descriptor, because commas and colons in a real path would have to be
+    // escaped in the mount options.
     let real = File::open(path)?;
     let layers = base.into_iter().chain([&real]);
     let lower = Vec::from_iter(layers.map(|layer| descriptor_path(layer).display().to_string()));

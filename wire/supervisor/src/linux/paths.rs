@@ -101,7 +101,8 @@ pub(super) fn arguments(call: &Call) -> Vec<PathArgument> {
         ) => {
             vec![path(operand, write, by_default && follows_link(call))]
         }
-        // A file can be changed through its new name.
+        // Creating a hard link counts as a write to the source, because the file can then be
+        // changed through its new name.
         (_, libc::SYS_link) => vec![path(Named(0), write, false), entry(Intent::Create)],
         (_, libc::SYS_linkat) => vec![
             path(Relative(0), write, follows_link(call)),
@@ -131,8 +132,9 @@ fn intent_of_open(flags: i32) -> Intent {
     }
 }
 
-/// Returns whether a call that looks a file up or sets its attributes follows a final symbolic link, as far as
-/// [`CHANGES`] does not say so.
+/// Returns whether a system call that looks up a file or sets its attributes follows a symbolic
+/// link at the end of its path. The result is true for calls such as `lchown`, because the table
+/// [`CHANGES`] already records that they never follow a link.
 pub(super) fn follows_link(call: &Call) -> bool {
     let by_flags = |at: usize| call.args[at] as i32 & libc::AT_SYMLINK_NOFOLLOW == 0;
     match call.number {

@@ -1,5 +1,5 @@
-//! Moves the fixed TCP ports of a server, so that its instances collide neither with each other nor
-//! with one that the user has started.
+//! Replaces the hard-coded TCP ports of a server with free ones, so that its instances collide
+//! neither with each other nor with an instance that the user has started.
 
 use std::net::TcpListener;
 
@@ -26,14 +26,16 @@ impl State {
         Answer::Change(*call, on_exit)
     }
 
-    /// Returns the port of a `bind` and the one to use instead, or 0 for any, unless it stays.
+    /// Returns the port that a `bind` asks for and the port to bind instead, where 0 means any free
+    /// port. Returns `None` if the call is to stay unchanged.
     fn move_of(&self, call: &Call) -> Option<(u16, u16)> {
         let listening = self.config.network.as_ref()?.listening?;
         let Ok(Some(Address::Ip(address))) = destination(call) else {
             return None;
         };
         let asked = address.port();
-        // A server may bind the port that it has got again, for another address or in another worker.
+        // A server may read back the port that it got and bind it again, for another address or in
+        // another worker process. That port must not be replaced.
         let stays = [0, listening.port].contains(&asked)
             || sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32))
             || listeners::own_port(&self.live(), asked);

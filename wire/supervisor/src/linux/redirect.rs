@@ -1,8 +1,10 @@
-//! Leads the calls of a program to the private files of `copies`, in a view that has no overlay.
+//! Redirects the system calls of a program to the private files of the module `copies`, in a view
+//! that has no overlay.
 //!
-//! The supervisor replaces each path in a call by the location of the file, and the kernel then executes the
-//! call. Nothing here protects the real files. A call that still names one is denied by Landlock or by `files`,
-//! both of which see the call after the replacement.
+//! The supervisor replaces each path in a call with the path at which the file is really stored,
+//! and the kernel then executes the call. This module does not protect the real files. A change
+//! that still names a real file is denied by Landlock or by the module `files`, both of which see
+//! the call after the replacement.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
@@ -40,7 +42,8 @@ const NAME_OFFSET: usize = 19;
 pub(super) type Listing = Vec<Vec<u8>>;
 
 pub(super) enum Redirection {
-    /// The call to make, which is the program's own if it involves no private file.
+    /// The system call to execute. It is the program's original call if no private file is
+    /// involved.
     Call(Call),
     /// The call needs no further handling.
     Answered(Answer),
@@ -71,7 +74,9 @@ fn map_scratch(call: &Call) -> Answer {
 }
 
 impl State {
-    /// Applies the private files of the view to any call.
+    /// Rewrites or answers a system call so that the program sees the private copies of its view in
+    /// place of the real files. The call is returned unchanged if the view has an overlay, or if
+    /// there is no view.
     ///
     /// # Errors
     /// Fails with the error that the call is to return.
@@ -115,8 +120,9 @@ impl State {
         Ok(Redirection::Call(redirected))
     }
 
-    /// Makes the program add a filter that stops it at `execve`, and then repeat its call. The first filter cannot
-    /// do that, because it is installed before the `execve` with which supervision begins.
+    /// Makes the program install a second seccomp filter, which intercepts `execve`, and then
+    /// repeat its current call. The first filter cannot intercept `execve`, because it is installed
+    /// before the `execve` that starts the program, when the supervisor is not ready to handle it.
     fn install_execution_filter(&mut self, call: &Call) -> nix::Result<Answer> {
         let Some(scratch) = self.thread(call.tid).scratch else {
             return Ok(map_scratch(call));
@@ -146,7 +152,9 @@ impl State {
         ))
     }
 
-    /// Returns the C string that replaces a path of a call, or `None` if the path stays.
+    /// Returns the null-terminated path to pass to the kernel in place of one path argument of a
+    /// call, or `None` if the argument is to stay unchanged. If the call would change a real file,
+    /// this first makes a private copy of that file.
     fn locate(
         &mut self,
         call: &Call,
@@ -178,7 +186,8 @@ impl State {
             .find(|ending| given.as_os_str().as_bytes().ends_with(ending.as_bytes()));
         let enters_link = ending.is_some() && matches!(intent, Intent::Read | Intent::Write { .. });
         let resolved = copies.resolve(call.tid, &absolute, follows_link || enters_link);
-        // The checks of a change cannot follow a link such as `/dev/fd/3`, so they need the resolved path.
+        // The checks in the module `files` cannot follow a link such as `/dev/fd/3`, so a write
+        // through a link must be given the resolved path.
         let is_indirect_write =
             matches!(intent, Intent::Write { .. }) && resolved.path.as_ref() != Ok(&absolute);
         let must_replace = resolved.is_diverted || is_indirect_write;
@@ -190,7 +199,7 @@ impl State {
         let is_real = !copies.is_private(&path) && !view.owns(&path);
         let is_of_kernel = path.starts_with("/proc") || path.starts_with("/sys");
         if is_real && !is_of_kernel && self.should_make_private(&path, intent, copies)? {
-            // After a failure, the call names the real file, and is denied.
+            // If the copy fails, the call still names the real file, and is denied.
             let _ = copies.make_private(&path);
         }
         let location = match intent {
@@ -214,10 +223,13 @@ impl State {
         Ok(Some(bytes))
     }
 
-    /// Returns whether a call would change a real path, and a copy can take its place.
+    /// Returns whether a system call with this `intent` would change the real file at `path`, and
+    /// the change can be made to a private copy instead.
     ///
     /// # Errors
-    /// Fails with the result of the call, where the kernel would report Landlock's denial instead.
+    /// Fails with the error that the call has to return, such as `ENOTEMPTY` for removing a
+    /// directory that has entries. If the call were executed, the kernel would report Landlock's
+    /// denial instead.
     fn should_make_private(
         &mut self,
         path: &Path,
@@ -240,7 +252,8 @@ impl State {
             Intent::Read | Intent::Create | Intent::CreateUnnamed => Ok(false),
             Intent::Write { .. } => {
                 let is_permitted = is_writable(path) || file.uid() == geteuid().as_raw();
-                // A descriptor of the real file would share neither the contents nor the locks of the copy.
+                // Do not copy a file that is already open. That descriptor would still refer to the
+                // real file, and would see neither the contents nor the locks of the copy.
                 Ok((file.is_file() || file.is_symlink()) && is_permitted && !copies.is_open(path))
             }
             _ if !may_change_entry => Err(Errno::EACCES),
@@ -255,8 +268,11 @@ impl State {
         }
     }
 
-    /// Answers `getdents64` for a real directory with private entries. The offset of the descriptor counts the
-    /// entries that have been read. As POSIX allows, a listing that has begun does not show later changes.
+    /// Answers `getdents64` for a real directory in which the program has created, changed or
+    /// removed entries, which exist only as private copies. Returns `None` for any other directory.
+    ///
+    /// The offset of the descriptor is used to count the entries that have been read. As POSIX
+    /// allows, a listing that has begun does not show later changes.
     fn read_directory(&mut self, call: &Call, copies: &Copies) -> nix::Result<Option<Answer>> {
         let [descriptor, buffer, capacity, ..] = call.args;
         let number = descriptor as i32;
@@ -321,13 +337,15 @@ fn listing(directory: &Path, copies: &Copies) -> std::io::Result<Listing> {
     Ok(entries.into_iter().zip(1..).map(encode).collect())
 }
 
-/// Returns the visible path to which a link in `/proc` leads, if the kernel would name the store.
+/// If a link in `/proc` points to a private copy, returns the path by which the program knows that
+/// file. The kernel would return the path of the copy itself.
 fn private_target(link: PathBuf, copies: &Copies) -> Option<Vec<u8>> {
     let path = copies.visible_path(&fs::read_link(link).ok()?)?;
     Some(path.into_os_string().into_vec())
 }
 
-/// Answers `getcwd` in a private directory.
+/// Answers `getcwd` if the working directory is a private copy, with the path by which the program
+/// knows that directory. Otherwise returns `None`.
 fn read_working_directory(call: &Call, copies: &Copies) -> nix::Result<Option<Answer>> {
     let Some(mut path) = private_target(format!("/proc/{}/cwd", call.tid).into(), copies) else {
         return Ok(None);

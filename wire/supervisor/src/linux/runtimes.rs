@@ -1,4 +1,5 @@
-//! Recognizes the managed runtimes, whose threads do not take [turns](super::turns).
+//! Recognizes managed runtimes such as the JVM, whose threads the supervisor does not [run one at a
+//! time](super::turns).
 //!
 //! A runtime is recognized by the code that a process has loaded, so it makes no difference what its
 //! executable is called, or whether another program embeds it. See elf(5) for the format.
@@ -98,8 +99,9 @@ fn contains_runtime(file: &File) -> io::Result<bool> {
     }))
 }
 
-/// Returns whether the hash table at the offset `table` has the hash of a symbol. Comparing the name too would
-/// rule out only one symbol in two billion.
+/// Returns whether the ELF file exports `symbol`, according to its GNU hash table at the offset
+/// `table`. Only the hashes are compared, and not the names, because only one symbol in two billion
+/// would match by accident.
 fn exports(file: &File, table: u64, symbol: &str) -> io::Result<bool> {
     let word =
         |index: u64| Ok::<_, io::Error>(number(&read(file, table.saturating_add(4 * index), 4)?));

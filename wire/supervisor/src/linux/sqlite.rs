@@ -1,7 +1,8 @@
 //! Passes the system calls of a program's SQLite to the [scheduler](crate::sqlite), and applies its decisions.
 //!
-//! A thread stops as it does for a virtual timer: its call becomes `pause`, which the supervisor interrupts.
-//! The thread then makes its call again. So it counts as asleep, and gives up its turn.
+//! A thread is stopped in the same way as for a virtual sleep: its system call is replaced with
+//! `pause`. The supervisor later interrupts that, and the thread makes its original call again. A
+//! stopped thread therefore counts as asleep, and the other threads of its program can run.
 
 use std::cell::LazyCell;
 use std::fs::{self, File};
@@ -23,7 +24,9 @@ use crate::sqlite::{
 };
 use crate::sys;
 
-/// The calls at which a program on SQLite always stops. The filter adds some forms of `fcntl`, `mmap` and `newfstatat`.
+/// The system calls that the supervisor intercepts in a program on SQLite, whatever their
+/// arguments. The seccomp filter also selects `fcntl`, `mmap` and `newfstatat` with certain
+/// arguments.
 pub(super) const CALLS: [i64; 9] = [
     libc::SYS_pread64,
     libc::SYS_write,
@@ -36,7 +39,9 @@ pub(super) const CALLS: [i64; 9] = [
     libc::SYS_fdatasync,
 ];
 
-/// A device number beyond the real ones, to which the number of a descriptor is added.
+/// The base of the fake device numbers that `fstat` reports for the database file, which is higher
+/// than any real device number. The number of the descriptor is added to it, so that SQLite takes
+/// each connection's descriptor for a different file.
 const FIRST_DEVICE: u64 = 1 << 48;
 
 /// The values of `l_type` in `struct flock`.
@@ -47,7 +52,8 @@ const MODES: [(i32, Mode); 3] = [
 ];
 
 impl ScheduledFile {
-    /// Returns the part of the database that a path names, if any.
+    /// Returns which file of the database `path` is: the main file, or its `-wal`, `-shm` or
+    /// `-journal` file. Returns `None` for any other path.
     pub(super) fn part(&self, path: &Path) -> Option<Part> {
         let name = path.as_os_str().as_bytes();
         match name.strip_prefix(self.path.as_os_str().as_bytes())? {
@@ -106,8 +112,9 @@ fn read_lock(call: &Call) -> nix::Result<(Mode, u64, u64)> {
 
 /// Changes the result of `fstat` on the database file, so that each descriptor seems to be on another device.
 ///
-/// SQLite settles the locks between the connections of one process in memory, if their files have the same
-/// device and inode. Afterward, each connection makes its own system calls, as if it were another process.
+/// If two connections of one process have files with the same device and inode, SQLite resolves
+/// their locks in memory, where the supervisor cannot see them. With different devices, each
+/// connection makes its own system calls for its locks, as if it were in another process.
 pub(super) fn separate_connection(call: &Call, result: i64) -> i64 {
     let address = call.args[if call.number == libc::SYS_fstat { 1 } else { 2 }];
     let device = FIRST_DEVICE + u64::from(call.args[0] as u32);
@@ -131,7 +138,9 @@ impl State {
         Some((file, caller))
     }
 
-    /// Answers a call that concerns the scheduler. Returns `None` if it is to be answered as usual.
+    /// Passes a system call to the scheduler for SQLite if it is relevant there, as a lock, a write
+    /// or a sleep is. Returns the resulting answer, or `None` if the call is to be handled as for
+    /// any other program.
     pub(super) fn answer_for_sqlite(&self, call: &Call) -> nix::Result<Option<Answer>> {
         let Some((file, caller)) = self.sqlite_caller(call.tid) else {
             return Ok(None);
@@ -153,7 +162,7 @@ impl State {
                 file.scheduler().is_mapped |= *part == Some(Part::Database);
                 return Ok(None);
             }
-            // No machine crashes, so nothing has to reach the disk.
+            // Rowlock does not simulate a crash of the machine, so skip the slow flush to disk.
             libc::SYS_fsync | libc::SYS_fdatasync => return Ok(Some(Answer::Return(0))),
             libc::SYS_close => {
                 file.scheduler().close(caller.process, descriptor);
@@ -224,10 +233,12 @@ impl State {
             }
             (None, Some((_, (_, PENDING_BYTE, _)))) => {
                 scheduler.file_use.other_databases.insert(path);
-                // Without a view, it is the user's real file, which SQLite does not touch without this lock.
+                // This is a lock on another SQLite database. Without a view, that is the user's
+                // real file, so deny the lock. SQLite does not touch the file without it.
                 return self.config.view.as_ref().map(|_| None).ok_or(Errno::EPERM);
             }
-            // Such a run cannot pass, and a stop at each lock of that database would only make it long.
+            // A run that uses another SQLite database cannot pass the check anyway. Stopping at
+            // each further lock would only make it longer.
             (None, _) if !scheduler.file_use.other_databases.is_empty() => return Ok(None),
             (None, _) => Operation::LockOtherFile,
         };
@@ -244,8 +255,12 @@ impl State {
         directory.is_some_and(|directory| path.starts_with(directory))
     }
 
-    /// Returns whether a path is one like the log of a stack logger. A thread must not stop there, or the run that
-    /// collects the source lines would have other steps than the run that it repeats.
+    /// Returns whether a path is one of Rowlock's own files, such as the log in which a program
+    /// records its call stacks.
+    ///
+    /// A thread must not be stopped before it changes such a file. Call stacks are recorded only
+    /// when a run is repeated to find its source lines, and the repetition must have the same steps
+    /// as the original run.
     fn is_rowlocks_file(&self, path: &Path) -> bool {
         let mut views = self.config.view.iter();
         views.any(|view| view.owns(path)) && !self.is_beside_sqlite_file(path)

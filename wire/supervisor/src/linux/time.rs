@@ -15,21 +15,29 @@ use crate::sys;
 /// The reading of the monotonic clock at the start.
 const BOOT: Duration = Duration::from_secs(100_000);
 
-/// An absolute time after this is on the wall clock, which no monotonic clock reaches.
+/// An absolute deadline later than this is taken to be a time on the wall clock. The monotonic
+/// clock never gets this high.
 const EARLIEST_WALL_TIME: Duration = Duration::from_secs(1_000_000_000);
 
-/// A wait of this length stands for an endless one: 10 years.
+/// A timeout of at least this length, 10 years, is treated as no timeout.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// How many of a thread's readings of the wall clock are distinct, until the clock is set again.
+/// The maximum number of microseconds that are added to a thread's readings of the wall clock. Each
+/// reading adds one, so that successive readings differ. The count restarts when the clock is set.
 const WALL_TICKS_MAX: u64 = 700;
 
-/// The grid to which the monotonic clock moves when a timer expires, in microseconds. It absorbs the
-/// steps of the readings in between, whose number depends on the timing of a runtime's threads.
+/// When a timer expires, the monotonic clock is rounded up to a multiple of this many microseconds.
+///
+/// Each reading advances the clock by a few nanoseconds, and the number of readings depends on the
+/// real timing of a runtime's threads. Rounding removes that difference between runs.
 const EXPIRY_GRID: u64 = 20;
 
-/// The grid for a timeout in milliseconds. An event loop drops the fraction of a millisecond, so if
-/// that added up, the number of readings would decide at which timer it carries over.
+/// When a timeout that was given in milliseconds expires, the monotonic clock is rounded up to a
+/// multiple of this many microseconds.
+///
+/// An event loop truncates the time to whole milliseconds. If the fractions accumulated, they would
+/// add up to an extra millisecond at some timer, and which timer that is would vary between runs
+/// with the number of clock readings.
 const MILLIS_EXPIRY_GRID: u64 = 1_000;
 
 /// The kernel's internal results for a call that it may restart: `ERESTARTSYS` and its relatives.
@@ -69,9 +77,13 @@ pub(super) const UNAVAILABLE: [i64; 2] = [libc::SYS_io_uring_setup, libc::SYS_fu
 /// The offset of `sigev_signo` in `struct sigevent`.
 const SIGEV_SIGNO_OFFSET: u64 = 8;
 
-/// Answers `timer_create`, which is as good as [unavailable](UNAVAILABLE). The exception is a timer
-/// for `SIGVTALRM`, with which Ruby repeats wake-ups that may have been lost. Ruby runs without it,
-/// but prints a warning, so this timer is created and never armed.
+/// Answers `timer_create`. It normally fails with `ENOSYS`, like the other
+/// [unavailable](UNAVAILABLE) calls, so that the program falls back to a timer that the supervisor
+/// emulates.
+///
+/// The exception is a timer for `SIGVTALRM`, with which Ruby repeats wake-ups that may have been
+/// lost. Ruby runs without that timer, but prints a warning, so the timer is created and never
+/// armed.
 pub(super) fn create_timer(call: &Call) -> nix::Result<Answer> {
     let signal = call
         .memory()
@@ -108,10 +120,12 @@ pub(super) enum Timer {
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     pub(super) elapsed: Duration,
-    /// `None` for the real wall clock.
+    /// The virtual time of day since the Unix epoch, or `None` if none has been set.
     wall: Option<Duration>,
-    /// If set, the wall clock is this plus `elapsed`, so that sleeps show on it. That is right only for a program
-    /// on SQLite, which shares no clock with a server.
+    /// The time of day at which `elapsed` was zero. If this is set and `wall` is not, the wall
+    /// clock is this plus `elapsed`, so that it advances while the program sleeps. It is used only
+    /// for programs on SQLite, because the wall clock of any other program must follow that of the
+    /// database server.
     wall_at_start: Option<Duration>,
     /// The number of readings by each thread since the wall clock was set.
     wall_ticks: BTreeMap<Pid, u64>,
@@ -138,8 +152,11 @@ impl Clock {
         self.wall.or(running).unwrap_or_else(real)
     }
 
-    /// Lets a little time pass for a reading that follows `streak` others. The step is too small for the number of
-    /// readings to matter, unless the thread spins until the clock moves.
+    /// Advances the monotonic clock slightly for one reading. `streak` is the number of readings
+    /// that the thread has made directly before this one.
+    ///
+    /// The step is normally too small to affect the program. It grows after many consecutive
+    /// readings, so that a thread that busy-waits for a deadline reaches it.
     fn tick(&mut self, streak: u32) {
         self.elapsed += Duration::from_nanos(match streak {
             0..64 => 1,
@@ -226,7 +243,7 @@ impl State {
             _ if reads_wall_clock(call) => {
                 memory.write_time(second, TIMESPEC, self.clock.read_wall(call.tid))?;
             }
-            // The clocks of processor time are answered likewise.
+            // The CPU-time clocks get the same value as the monotonic clock.
             _ => {
                 self.clock.is_monotonic_read = true;
                 self.clock.tick(streak);
@@ -236,7 +253,8 @@ impl State {
         Ok(Answer::Return(0))
     }
 
-    /// Turns a timed wait into an endless one, and records its deadline.
+    /// Removes the timeout from a system call that waits, and records its deadline on the virtual
+    /// clock. The supervisor interrupts the call when that deadline expires.
     pub(super) fn begin_wait(&mut self, call: &Call) -> nix::Result<Answer> {
         let Some(&(_, timeout, errno)) = WAITS.iter().find(|wait| wait.0 == call.number) else {
             return Ok(Answer::Proceed);
@@ -292,7 +310,10 @@ impl State {
         Ok(Answer::Change(endless, OnExit::EndWait(wait)))
     }
 
-    /// Returns the result of a timed wait whose endless form has returned `result`.
+    /// Completes a wait whose timeout `begin_wait` has removed, after the kernel has returned
+    /// `result` for it. Returns the result for the program, which is that of a timeout if the
+    /// supervisor has interrupted the call at its virtual deadline. Also writes the remaining time
+    /// for the calls that report it.
     pub(super) fn end_wait(&mut self, call: &Call, wait: Wait, result: i64) -> i64 {
         let is_interrupted = result == -i64::from(libc::EINTR) || RESTARTS.contains(&result);
         let remaining = wait
@@ -413,7 +434,8 @@ impl State {
             Timer::Wait(tid) if is_in_millis(tid) => MILLIS_EXPIRY_GRID,
             _ => EXPIRY_GRID,
         };
-        // An event loop that finds its deadline not yet passed, after rounding, would spin.
+        // Move the clock strictly past the deadline. Otherwise an event loop that rounds the time
+        // could find that its deadline has not passed yet, and would spin.
         let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(grid);
         self.clock.elapsed = self.clock.elapsed.max(Duration::from_micros(passed));
         let (_, interval) = self.clock.remaining(timer);

@@ -1,7 +1,8 @@
 //! Makes the timerfds of a program expire.
 //!
-//! That takes a copy of the descriptor, and container runtimes forbid `pidfd_getfd` by default.
-//! There the program gets a pipe instead. It reads the number of expirations from either.
+//! To do that, the supervisor needs a copy of the descriptor from `pidfd_getfd`, which container
+//! runtimes forbid by default. Where it is forbidden, the program gets a pipe instead of a timerfd.
+//! The program reads the number of expirations from both in the same way.
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader, Read, Write};
@@ -35,7 +36,8 @@ static CAN_COPY_DESCRIPTORS: LazyLock<bool> = LazyLock::new(|| {
 #[derive(Debug)]
 pub(super) struct TimerPipe {
     path: PathBuf,
-    /// Its descriptor, if the path is in `/proc`.
+    /// If the pipe is anonymous, its reading end, to which `path` refers through `/proc`. `None`
+    /// for a named pipe.
     unnamed: Option<PipeReader>,
 }
 
@@ -80,7 +82,8 @@ impl State {
         let address = ptrace::getregs(call.tid)?.rsp - RED_ZONE_BYTES - path.len() as u64;
         call.memory().write(address, &path)?;
         self.thread(call.tid).timer_pipe = Some(pipe);
-        // As a writer of its own pipe, the program never reads the end of the file.
+        // Open the pipe for writing too. It then always has a writer, so a read blocks instead of
+        // reporting the end of the file.
         let flags = libc::O_RDWR | (call.args[1] as i32 & (libc::O_NONBLOCK | libc::O_CLOEXEC));
         let open = Call {
             number: libc::SYS_openat,

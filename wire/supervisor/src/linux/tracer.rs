@@ -45,7 +45,8 @@ const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
 
 const SYSCALL_INSTRUCTION_BYTES: u64 = 2;
 
-/// The number of distinct denied attempts of each importance that are kept.
+/// The maximum number of distinct denied attempts that are recorded. Essential and inessential
+/// attempts are counted separately, so that harmless ones cannot crowd out the others.
 const ATTEMPTS_MAX: usize = 32;
 
 /// A system call of a thread.
@@ -83,9 +84,9 @@ impl Call {
 
 /// The handling of an intercepted system call.
 pub(super) enum Answer {
-    /// The kernel executes it.
+    /// The kernel executes the system call unchanged.
     Proceed,
-    /// It is skipped, and gives this result.
+    /// The system call is skipped, and the program gets this result.
     Return(i64),
     /// The kernel executes this call instead. The program gets its registers back afterward.
     Change(Call, OnExit),
@@ -95,47 +96,56 @@ pub(super) enum Answer {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OnExit {
     EndWait(Wait),
-    /// The result stands.
+    /// The program gets the kernel's result unchanged.
     Keep,
     TranslatePid,
-    /// The call was a `connect` whose address has been overwritten, and began with these bytes.
+    /// The call was a `connect` whose address the supervisor has overwritten in the program's
+    /// memory. The values are the original bytes and their number, which are to be written back.
     RestoreAddress([u8; 24], usize),
     /// The call has created a process, whose ID it returns.
     TranslateChild,
-    /// The call was meant to change a file, and the kernel has executed it in this form.
+    /// The call was meant to change a file, so its outcome has to be recorded. The value is the
+    /// call as the kernel has executed it, with any redirected paths.
     EndChange(Call),
     /// The program gets this result, unless the call has failed.
     ReplaceSuccess(i64),
-    /// The thread has mapped its scratch memory instead of making the call, and now makes it again.
+    /// The call was replaced with an `mmap` that allocates a buffer for redirected paths. The
+    /// thread now makes its original call again.
     EndScratch,
     /// The call was a `bind`.
     EndBind,
-    /// The call was a `bind` whose port has been overwritten, and was this one.
+    /// The call was a `bind` whose port the supervisor has replaced. The value is the port that the
+    /// program asked for.
     EndMovedBind(u16),
-    /// The thread has made another call instead, such as a wait, and now makes its own again.
+    /// The call was replaced with another one, such as `pause`. The thread now makes its original
+    /// call again.
     Repeat,
-    /// The call was an `fstat` on a SQLite database.
+    /// The call was an `fstat` on the SQLite database. The device number in its result is to be
+    /// replaced, so that SQLite does not share locks between the connections of one process.
     SeparateConnection,
 }
 
 #[derive(Debug)]
 pub(super) struct Thread {
-    /// Its position in the order of creation.
+    /// The thread's position in the order in which the program has created its threads, from 1.
     pub(super) number: usize,
     pub(super) process: Pid,
-    /// The process that created its process.
+    /// The parent of this thread's process, or `None` for the program's first process.
     pub(super) parent: Option<Pid>,
     pub(super) random: ChaCha8Rng,
     /// The call whose exit is awaited, as the program made it.
     pub(super) pending: Option<(Call, OnExit)>,
     /// A wait that a signal has interrupted, and that keeps its deadline if it is restarted.
     pub(super) interrupted: Option<(Call, Wait)>,
-    /// The number of times in a row that it has stopped to read a clock.
+    /// The number of clock readings that the thread has made with no other intercepted system call
+    /// in between. A high number means that it is busy-waiting.
     pub(super) clock_streak: u32,
-    /// The pipe that it was last told to open in place of a timerfd.
+    /// The pipe that the thread has most recently opened in place of a timerfd. It is kept here so
+    /// that its path exists while the thread opens it.
     pub(super) timer_pipe: Option<TimerPipe>,
-    /// The address of the memory in which it gets the paths of redirected calls. Its stack may be too small for
-    /// them, as in Go.
+    /// The address of a buffer in the program's memory, to which the supervisor writes the
+    /// replacement paths for this thread's redirected calls. The thread's stack may be too small
+    /// for them, as in Go.
     pub(super) scratch: Option<u64>,
     pub(super) scheduling: Scheduling,
 }
@@ -148,7 +158,7 @@ pub(super) struct State {
     pub(super) threads: BTreeMap<Pid, Thread>,
     /// All processes so far, in order of creation.
     pub(super) processes: Vec<Pid>,
-    /// The inode numbers of the pipes that stand for timerfds.
+    /// The inode numbers of the pipes that the program has been given in place of timerfds.
     pub(super) timer_pipes: BTreeSet<u64>,
     pub(super) usage: Usage,
     pub(super) files: FileLog,
@@ -162,11 +172,12 @@ pub(super) struct State {
     pub(super) is_working: bool,
     /// See [`Supervisor::release_children`](super::Supervisor::release_children).
     pub(super) releases_children: bool,
-    /// The processes that are to be released at their first stop.
+    /// The new child processes from which the supervisor is to detach at their first ptrace stop.
     leaving: BTreeSet<Pid>,
     pub(super) exit_status: Option<ExitStatus>,
     pub(super) turn: Turn,
-    /// New threads that stopped before their creator reported them.
+    /// New threads whose first ptrace stop arrived before the event that reports their creation.
+    /// They stay stopped until that event arrives.
     unannounced: BTreeSet<Pid>,
     threads_created: usize,
     has_options: bool,
@@ -183,8 +194,8 @@ impl Thread {
     }
 }
 
-/// Serves the tracees of the calling thread until none is left. Rings `bell` whenever the program may
-/// have become idle.
+/// Handles the ptrace stops of the calling thread's tracees until none is left. Writes to the
+/// eventfd `bell` whenever the program may have become idle.
 pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
     sys::accept_wakeups();
     loop {
@@ -346,7 +357,8 @@ impl State {
         let _ = match (status >> 16, libc::WSTOPSIG(status)) {
             (libc::PTRACE_EVENT_SECCOMP, _) => self.enter_call(tid),
             (libc::PTRACE_EVENT_EXEC, _) => self.start_program(tid),
-            // This starts each new thread of a process that was seized.
+            // Each new thread begins with this stop if the process was attached with
+            // `PTRACE_SEIZE`.
             (libc::PTRACE_EVENT_STOP, _) => Ok(()),
             (1.., _) => self.add_child(tid),
             (_, SYSCALL_STOP) => self.exit_call(tid),
@@ -354,7 +366,8 @@ impl State {
                 self.has_options = true;
                 ptrace::setoptions(tid, OPTIONS).and_then(|()| self.start_program(tid))
             }
-            // This starts each new thread, and ends timed waits.
+            // Each new thread begins with a `SIGSTOP`, and the supervisor sends one to interrupt a
+            // wait. The program must not receive it.
             (_, libc::SIGSTOP) => Ok(()),
             (_, other) => {
                 signal = other;
@@ -391,7 +404,8 @@ impl State {
             self.add_thread(child, process, parent, random);
             self.schedule_new_thread(tid, child);
         } else if is_released {
-            // Its creator may still signal it.
+            // Record the child as one of the program's processes, so that its parent is still
+            // allowed to send it signals.
             self.processes.push(child);
             if self.unannounced.remove(&child) {
                 return ptrace::detach(child, None);

@@ -1,16 +1,18 @@
 //! Makes the threads of a program take turns, so that they run in the same order every time.
 //!
 //! Otherwise the operating system decides which thread connects first, gets a pooled connection or
-//! takes a task from a queue. Only the thread whose turn it is runs. Any other one is held when its
-//! system call returns. Once the program is idle apart from those, the caller passes the turn on,
-//! in the order in which the threads were created.
+//! takes a task from a queue. Only the thread whose turn it is runs. Any other thread is *held*,
+//! which means that it is kept stopped when its system call returns. Once all threads that are not
+//! held sleep, the caller passes the turn to the next held thread, in the order in which the
+//! threads were created.
 //!
-//! That suits a program whose threads are those of the application, as in Rust, C, Python or Ruby: they
-//! switch rarely, and one that waits for another sleeps in the kernel. It does not suit a *managed
-//! runtime*, such as the JVM or that of Go or Node.js. Its compilers, garbage collectors and scheduler are
-//! threads that wake each other all the time, and each turn costs a test for idleness. They also wait for
-//! each other by spinning, which never ends while the other thread is held. So the threads of a process
-//! take turns unless it has loaded such a runtime.
+//! That suits a program whose threads are those of the application, as in Rust, C, Python or Ruby:
+//! they switch rarely, and one that waits for another sleeps in the kernel. It does not suit a
+//! *managed runtime*, such as the JVM or that of Go or Node.js. Its compilers, garbage collectors
+//! and scheduler are threads that wake each other all the time, and each switch requires a check
+//! that the program is idle. They also wait for each other by spinning, which never ends while the
+//! other thread is held. So the threads of a process take turns unless it has loaded such a
+//! runtime.
 
 use nix::libc;
 use nix::sys::ptrace;
@@ -23,31 +25,39 @@ use crate::sys;
 /// How a thread is scheduled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scheduling {
-    /// By the operating system alone, at least until it creates a thread.
+    /// The operating system alone schedules the thread. This can change when it creates another
+    /// thread.
     #[default]
     Free,
-    /// By the operating system alone, because its process has a managed runtime.
+    /// The operating system alone schedules the thread, because its process has a managed runtime
+    /// such as the JVM.
     Managed,
-    /// It takes turns, and is running or in a system call.
+    /// The thread is among those that the supervisor runs one at a time, and is currently running
+    /// or in a system call.
     Resumed,
-    /// It is stopped until its turn, and then gets this signal unless that is 0.
+    /// The supervisor keeps the thread stopped until it is selected to run. The value is the signal
+    /// to deliver to it then, or 0 for none.
     Held(i32),
 }
 
-/// Whose turn it is.
+/// Records which thread may run, among the threads that the supervisor runs one at a time.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// The number of the thread that had the turn last, or 0.
+    /// The number, in order of creation, of the thread that was last selected to run, or 0 if none
+    /// was.
     number: usize,
-    /// Whether that thread has given it up.
+    /// Whether the selected thread has called `sched_yield`, after which it must wait to be
+    /// selected again.
     is_vacant: bool,
-    /// Whether the tracer is to pass it on.
+    /// Whether the tracer thread has been asked to switch to the next waiting thread, and has not
+    /// done so yet.
     pub(super) is_over: bool,
 }
 
 impl State {
-    /// Decides how a new thread and its creator are scheduled. The second thread of a process decides
-    /// for all later ones.
+    /// Decides whether a new thread and its creator run one at a time, or are left to the operating
+    /// system because the process has a managed runtime. The runtime is looked for only when a
+    /// process creates its second thread, and later threads inherit the decision.
     pub(super) fn schedule_new_thread(&mut self, creator: Pid, child: Pid) {
         if self.config.environment.is_none() {
             return;
@@ -61,14 +71,17 @@ impl State {
         self.thread(child).scheduling = scheduling;
     }
 
-    /// Resumes a stopped thread with a signal or 0, or holds it if it must wait for its turn.
+    /// Resumes a thread from a ptrace stop, and delivers `signal` to it unless that is 0. If
+    /// threads run one at a time and this thread is not the selected one, it stays stopped until it
+    /// is selected.
     pub(super) fn resume(&mut self, tid: Pid, signal: i32) {
         let thread = &self.threads[&tid];
         if matches!(thread.scheduling, Scheduling::Free | Scheduling::Managed) {
             return sys::resume(tid, thread.pending.is_some(), signal);
         }
         let is_own_turn = thread.number == self.turn.number;
-        // A thread that yields in a loop may be waiting for one that is held.
+        // A thread that calls `sched_yield` in a loop may be waiting for a thread that the
+        // supervisor keeps stopped, so let the others run.
         let yields =
             || ptrace::getregs(tid).is_ok_and(|r| r.orig_rax as i64 == libc::SYS_sched_yield);
         self.turn.is_vacant |= is_own_turn && yields();
@@ -79,7 +92,8 @@ impl State {
         }
     }
 
-    /// Returns the threads that wait for their turn, each with its number and its signal.
+    /// Returns the threads that are stopped until they are selected to run. Each comes with its
+    /// number in order of creation, its ID, and the signal to deliver to it, or 0.
     pub(super) fn held(&self) -> impl Iterator<Item = (usize, Pid, i32)> {
         self.threads
             .iter()
@@ -89,7 +103,8 @@ impl State {
             })
     }
 
-    /// Resumes the next thread that is held, if the turn is over.
+    /// If a switch of threads has been requested, resumes the next waiting thread, going round in
+    /// the order in which the threads were created.
     pub(super) fn pass_turn(&mut self) {
         if !std::mem::take(&mut self.turn.is_over) {
             return;

@@ -17,8 +17,8 @@ use super::journal::{Journal, Modification};
 use super::overlay::{self, Overlay};
 use crate::{ViewConfig, sys};
 
-/// The devices that a program may write to, because nothing of that remains, and the directory of
-/// the terminals.
+/// The devices that a confined program may write to, because such writes have no lasting effect.
+/// `/dev/pts` is the directory of the pseudoterminals.
 pub(super) const DEVICES: [&str; 8] = [
     "/dev/null",
     "/dev/zero",
@@ -30,12 +30,13 @@ pub(super) const DEVICES: [&str; 8] = [
     "/dev/pts",
 ];
 
-/// The files as the processes of one run see them. The kernel keeps them from changing the real ones,
-/// apart from those in the view's own directories.
+/// A private view of the file system for the processes of one run. The kernel keeps them from
+/// changing real files, except in the directories of [`ViewConfig::own_directories`].
 ///
-/// Changes succeed, and vanish with the view. Where user namespaces are allowed, the view [has an
-/// overlay](Self::has_overlay). Otherwise the supervisor redirects changes to private copies, and Landlock
-/// denies those that it has not redirected; see landlock(7).
+/// Other changes succeed too, but are made to private copies that are discarded with the view.
+/// Where user namespaces are allowed, the view [has an overlay](Self::has_overlay). Otherwise the
+/// supervisor redirects changes to private copies, and Landlock denies those that it has not
+/// redirected; see landlock(7).
 #[derive(Debug)]
 pub struct View {
     /// The files as the kernel shows them to a program, without any redirection.
@@ -44,7 +45,8 @@ pub struct View {
     method: Method,
     /// The resolved path of [`ViewConfig::temporary_directory`].
     temporary_directory: PathBuf,
-    /// The files in that directory. As a tree of their own, they have no link that leads a rollback to other real files.
+    /// The temporary directory, opened so that paths are resolved as if it were the root directory.
+    /// A rollback therefore cannot follow a symbolic link from there to other real files.
     temporary_files: Tree,
     /// The changes since the last checkpoint, if there has been one.
     journals: Mutex<Option<Journals>>,
@@ -194,13 +196,15 @@ impl View {
         }
     }
 
-    /// Returns whether a resolved path is the location of one of the [private files](Self::private_files).
+    /// Returns whether an absolute path without symbolic links is inside the directory that stores
+    /// the [private copies](Self::private_files) of changed files.
     pub(super) fn is_in_store(&self, path: &Path) -> bool {
         self.private_files()
             .is_some_and(|copies| path.starts_with(copies.store()))
     }
 
-    /// Returns the path by which a program knows the file that a redirected call names.
+    /// If `path` is where a private copy is stored, returns the path by which the program knows
+    /// that file. Otherwise returns `path` itself.
     pub(super) fn visible_path(&self, path: &Path) -> PathBuf {
         let visible = self
             .private_files()
@@ -208,13 +212,16 @@ impl View {
         visible.unwrap_or_else(|| path.to_owned())
     }
 
-    /// Returns the tree that holds the changed files at their visible paths. No real file can be changed in it.
+    /// Returns the root directory below which the changed files have the paths that the program
+    /// uses: the root of the overlay's namespace, or else the directory of the private copies. A
+    /// rollback works below it, so that it changes only copies.
     fn changed_tree(&self) -> &Tree {
         self.private_files()
             .map_or(&self.root, |copies| &copies.tree)
     }
 
-    /// Returns whether the view consists of namespaces, in which the kernel makes the private copies.
+    /// Returns whether the view uses overlay mounts in a user namespace, so that the kernel makes
+    /// the private copies of changed files. Otherwise the supervisor makes them.
     pub fn has_overlay(&self) -> bool {
         self.overlay().is_some()
     }
@@ -252,7 +259,9 @@ impl View {
         }
     }
 
-    /// Shows the real files that have been created or replaced since the view last looked for them.
+    /// Makes the view show real files that were created or replaced after a program in the view
+    /// last looked them up. An overlay caches such lookups, and would otherwise keep showing the
+    /// old state.
     ///
     /// # Errors
     /// Fails if the system is out of resources.
@@ -269,12 +278,14 @@ impl View {
         *self.journals() = Some(Journals::default());
     }
 
-    /// Undoes what supervised programs have done to the files since the last checkpoint, if there is one.
-    /// What they have written to a file that was already open at the last call remains.
+    /// Undoes the changes that supervised programs have made to files since the last checkpoint or
+    /// rollback. Does nothing if there has been no checkpoint. Writes through a descriptor that was
+    /// already open at that time are not undone.
     ///
     /// # Errors
-    /// Fails if they have renamed an older directory or changed a special file, or if the system is out of
-    /// resources. The files are then in no particular state.
+    /// Fails if the programs have renamed a directory that existed at the checkpoint, if they have
+    /// changed a special file such as a pipe, or if the system is out of resources. The state of
+    /// the files is then unspecified.
     pub fn roll_back(&self) -> io::Result<()> {
         let mut journals = self.journals();
         let changes = journals.as_mut().map(std::mem::take).unwrap_or_default();
@@ -336,7 +347,8 @@ impl View {
     }
 
     /// Keeps the process that `command` starts from using the descriptors that this process has
-    /// inherited, which lead out of the view. Call it before the command is given any on purpose.
+    /// inherited, because they refer to real files outside the view. Call this before passing any
+    /// descriptor to the command on purpose, or that one may be disabled too.
     ///
     /// # Errors
     /// Fails if the system is out of resources.
@@ -367,7 +379,8 @@ impl View {
         self.own_directories.first().map(PathBuf::as_path)
     }
 
-    /// Returns whether changes to a file are real and allowed, given its [resolved](Self::resolve) path.
+    /// Returns whether a file is in one of the directories in which programs may change real files
+    /// instead of private copies. `path` must be [resolved](Self::resolve).
     pub(super) fn owns(&self, path: &Path) -> bool {
         self.own_directories
             .iter()
@@ -391,7 +404,9 @@ impl View {
         }
     }
 
-    /// Puts the real file at a resolved path in the place of its copy.
+    /// Makes the real file at `path` appear in the view in place of the overlay's version, so that
+    /// a program can connect to a real Unix socket. `path` must be free of symbolic links. Does
+    /// nothing if the view has no overlay.
     pub(super) fn expose(&self, path: &Path) -> io::Result<()> {
         self.overlay()
             .map_or(Ok(()), |overlay| overlay.expose(path))

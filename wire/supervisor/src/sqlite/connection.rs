@@ -13,8 +13,11 @@ use super::{Refusal, StopLevel};
 /// sequence starts again with each statement. See `sqliteDefaultBusyCallback` in SQLite's `main.c`.
 const BUSY_DELAYS: [u64; 12] = [1, 2, 5, 10, 15, 20, 25, 25, 25, 50, 50, 100];
 
-/// How often a test refusal is repeated. Three sleeps tell the busy handler from an application that handles the
-/// error itself, and tries again after 1, 2 and 4 milliseconds.
+/// How many times in a row the scheduler denies a free lock, in order to test whether a connection
+/// has a busy timeout.
+///
+/// SQLite's busy handler sleeps for 1, 2 and 5 milliseconds. It takes three sleeps to distinguish
+/// that from an application that catches the error and retries after 1, 2 and 4 milliseconds.
 const TEST_REFUSAL_ATTEMPTS: u32 = 3;
 
 /// The first 48 bytes of a `-shm` file, which change with every commit.
@@ -23,15 +26,17 @@ pub(crate) type IndexHeader = [u8; 48];
 /// The meaning of a lock request within a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It is the first request of a transaction.
+    /// The request is the first one of a transaction.
     Begin,
-    /// It asks for the write lock.
+    /// The request is for the write lock.
     Write,
-    /// It asks for the write lock on behalf of a checkpoint that waits for readers, such as `TRUNCATE`.
+    /// The request is for the write lock, on behalf of a checkpoint that waits for readers, such as
+    /// `TRUNCATE`.
     Checkpoint,
-    /// It keeps readers out, so that the database file can be written.
+    /// The request locks out readers, so that a commit with a rollback journal can write the
+    /// database file.
     Commit,
-    /// It gives up a lock for which others may wait.
+    /// The request releases a lock for which other connections may be waiting.
     Release,
     /// Anything else, such as a step of a recovery.
     Other,
@@ -42,32 +47,44 @@ pub(super) enum Role {
 pub(super) struct Attempts {
     pub(super) request: LockRequest,
     pub(super) role: Role,
-    /// The error that the program gets unless the busy handler tries again. SQLite does without some locks,
-    /// such as that for the checkpoint of a connection that closes.
+    /// The error that the program gets unless SQLite's busy handler tries again. It is `None` for
+    /// an optional lock, whose denial SQLite does not report. An example is the lock for the
+    /// checkpoint that a connection attempts when it closes.
     pub(super) refusal: Option<Refusal>,
     pub(super) count: u32,
-    /// Whether the lock is free, and has been refused only to find out whether the connection waits.
+    /// Whether the lock was free, and the scheduler denied it only to test whether the connection
+    /// waits for locks or fails with "database is locked".
     pub(super) is_test_refusal: bool,
     /// Whether the busy handler has slept since the last attempt.
     pub(super) has_slept: bool,
-    /// How much longer the holders have slept with the lock than the busy handler has waited for it.
+    /// The virtual time for which the holders of the lock have slept while holding it, minus the
+    /// time that this connection's busy handler has waited so far. The handler's sleeps return at
+    /// once until they have used up this time. So the busy timeout expires if a holder sleeps for
+    /// longer than that timeout.
     pub(super) lag: Duration,
-    /// Whether the busy timeout is allowed to expire, because no other step was enabled.
+    /// Whether the scheduler lets the busy handler keep sleeping until its timeout expires, because
+    /// no other thread could run and release the lock.
     pub(super) is_expiring: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Connection {
     pub(super) program: usize,
-    /// Its position among the connections of its program, in the order of their first lock requests.
+    /// The position of this connection among the connections of its program, in the order of their
+    /// first lock requests.
     pub(super) number: usize,
     pub(super) locks: HeldLocks,
     pub(super) is_in_wal_mode: bool,
-    /// The header that it has read for its current transaction in WAL mode.
+    /// In WAL mode, the header of the `-shm` file as the connection read it at the start of its
+    /// current transaction. If the current header differs, another connection has committed since
+    /// then.
     pub(super) snapshot: Option<IndexHeader>,
-    /// The number of read marks that it is going to take for a transaction at whose start it has stopped.
+    /// In WAL mode, the number of read-mark locks that the connection has yet to take in order to
+    /// begin its transaction. It has already been stopped for that transaction, so these requests
+    /// must not stop it again.
     expected_marks: u32,
-    /// Whether it stops before it next commits or releases a lock, so that others can meet that lock.
+    /// Whether the connection is to be stopped before it next commits or releases a lock, so that
+    /// other connections get to run while it still holds that lock.
     pub(super) stops_before_end: bool,
     pub(super) attempts: Option<Attempts>,
     /// See [`Accesses::pages`](super::Accesses::pages).
@@ -89,7 +106,7 @@ impl Connection {
         self.locks.exclusive & WRITE_LOCKS != 0
     }
 
-    /// Returns whether it holds a lock that keeps another connection from committing.
+    /// Returns whether this connection holds a lock that keeps another connection from committing.
     pub(super) fn blocks_commits(&self) -> bool {
         self.is_writing() || (self.locks.has(SHARED) && !self.is_in_wal_mode)
     }
@@ -118,10 +135,12 @@ impl Connection {
         }
     }
 
-    /// Returns whether it stops before a request.
+    /// Returns whether the scheduler is to pause this connection before a lock request, so that
+    /// other programs can run first.
     pub(super) fn stops_before(&self, request: LockRequest, level: StopLevel) -> bool {
-        // A busy handler gives up the read lock while it waits for the write lock, and then takes both again.
-        // Its sleep has been the stop for all of that.
+        // Do not stop a connection that is retrying. SQLite releases the read lock while it waits
+        // for the write lock, and then takes both again. The busy handler's sleep is the only stop
+        // for that whole sequence.
         if self.attempts.is_some() {
             return false;
         }
@@ -140,7 +159,9 @@ impl Connection {
         self.expected_marks = 1 + u32::from(self.snapshot != header);
     }
 
-    /// Returns the level that a search needs if a connection does not wait for this request.
+    /// Returns the [`StopLevel`] that the search needs if a connection fails with "database is
+    /// locked" instead of waiting when this request is denied. Returns `None` if the request needs
+    /// no additional stops.
     pub(super) fn level_without_waiting(request: LockRequest, role: Role) -> Option<StopLevel> {
         match role {
             Role::Begin if request.locks == PENDING => Some(StopLevel::AllLocks),
@@ -149,7 +170,10 @@ impl Connection {
         }
     }
 
-    /// Returns whether a request that could be granted is to get a test refusal.
+    /// Returns whether to deny a request although the lock is free, in order to test whether the
+    /// connection waits for locks. The test is needed only if a connection that does not wait would
+    /// require more stops than `level` has. It is repeated up to `TEST_REFUSAL_ATTEMPTS` times in a
+    /// row.
     pub(super) fn needs_test_refusal(&self, request: LockRequest, level: StopLevel) -> bool {
         let is_unfinished = |attempts: Attempts| {
             attempts.is_test_refusal
@@ -187,7 +211,9 @@ impl Connection {
         self.stops_before_end &= self.blocks_commits();
     }
 
-    /// Returns whether a sleep is that of its busy handler, and records it if so.
+    /// Returns whether a sleep of this length comes from SQLite's busy handler for this connection,
+    /// and records it if so. Such a sleep follows a denied lock, and has the next length in
+    /// [`BUSY_DELAYS`].
     pub(super) fn recognize_busy_sleep(&mut self, duration: Duration) -> bool {
         let Some(attempts) = self
             .attempts
@@ -200,7 +226,8 @@ impl Connection {
         if attempts.count == 1 && duration == delay(0) {
             self.next_delay = 0;
         }
-        // The last sleep is the remainder of the timeout.
+        // The busy handler's last sleep can be shorter, because it lasts only for the remainder of
+        // the timeout.
         let may_be_last = attempts.count > 1 && !attempts.is_test_refusal;
         let expected = delay(self.next_delay);
         attempts.has_slept = duration == expected || (may_be_last && duration < expected);

@@ -15,22 +15,25 @@ const WAL_WRITE_BYTE: u64 = 120;
 /// A set of SQLite's locks, with one bit for each.
 pub(super) type LockSet = u16;
 
-/// A reader holds it while it acquires [`SHARED`]. A writer holds it to keep new readers out.
+/// SQLite's `PENDING` lock. A reader holds it while it acquires [`SHARED`]. A writer holds it to
+/// keep new readers out.
 pub(super) const PENDING: LockSet = 1;
 /// The write lock of a database with a rollback journal.
 pub(super) const RESERVED: LockSet = 1 << 1;
-/// Readers share it, and a commit needs it exclusively. In WAL mode, a connection shares it until it closes.
+/// SQLite's `SHARED` lock. Readers share it, and a commit needs it exclusively. In WAL mode, a
+/// connection shares it until it closes.
 pub(super) const SHARED: LockSet = 1 << 2;
 /// The write lock in WAL mode.
 pub(super) const WAL_WRITE: LockSet = 1 << 3;
 pub(super) const CHECKPOINT: LockSet = 1 << 4;
-/// A transaction in WAL mode shares one of these five.
+/// The five read-mark locks of WAL mode. Each transaction holds one of them in shared mode.
 pub(super) const READ_MARKS: LockSet = 0b11111 << 6;
 /// The locks that keep other connections from writing, if they are held exclusively.
 pub(super) const WRITE_LOCKS: LockSet = PENDING | RESERVED | SHARED | WAL_WRITE;
 
-/// The bits for the locks of each file. The `-shm` file also has a lock for recovery, and a last one that
-/// every connection shares for as long as it has the file open.
+/// The positions of the bits in a [`LockSet`] for the locks of the database file, and for those of
+/// the `-shm` file. Two locks of the `-shm` file have no constant here: the one for recovery, and
+/// the last one, which every connection holds in shared mode for as long as it has the file open.
 const DATABASE_BITS: Range<u64> = 0..3;
 const INDEX_BITS: Range<u64> = 3..12;
 
@@ -40,7 +43,7 @@ pub(crate) enum Part {
     Database,
     /// The write-ahead log, whose name ends in `-wal`.
     Log,
-    /// The index of that log, whose name ends in `-shm`.
+    /// The index of the write-ahead log, whose name ends in `-shm`.
     Index,
     /// The rollback journal, whose name ends in `-journal`.
     Journal,
@@ -76,7 +79,7 @@ impl LockRequest {
         }
     }
 
-    /// Returns whether it asks for this mode on one of `locks`.
+    /// Returns whether the request asks for `mode` on at least one of `locks`.
     pub(super) fn is(self, mode: Mode, locks: LockSet) -> bool {
         self.mode == mode && self.locks & locks != 0
     }
@@ -87,7 +90,8 @@ impl LockRequest {
 pub(super) struct HeldLocks {
     pub(super) shared: LockSet,
     pub(super) exclusive: LockSet,
-    /// For each lock, how long the program has slept since the connection got it in its present mode.
+    /// For each lock, the virtual time for which the connection's program has slept since the
+    /// connection acquired that lock in its present mode.
     ages: [Duration; INDEX_BITS.end as usize],
 }
 
@@ -121,7 +125,8 @@ impl HeldLocks {
         self.ages.iter_mut().for_each(|age| *age += duration);
     }
 
-    /// Returns how long the program has slept with a lock that is in the way of a request.
+    /// Returns the longest virtual time for which this connection's program has slept while holding
+    /// a lock that conflicts with another connection's `request`.
     pub(super) fn age(&self, request: LockRequest) -> Duration {
         let ages = positions(self.conflicts(request)).map(|at| self.ages[at]);
         ages.max().unwrap_or_default()

@@ -1,16 +1,19 @@
 //! Schedules the SQLite connections of several programs at their file locks.
 //!
-//! SQLite runs inside a program, so no proxy can hold back its statements. But it locks bytes of its file for
-//! every transaction. The supervisors of a run pass those system calls to one [`LockScheduler`], which keeps
-//! the locks in place of the kernel, and *stops* a thread before some of the calls. The caller then chooses
-//! which stopped thread proceeds. This module makes no system call itself, so it is tested on data.
+//! SQLite runs inside a program, so no proxy can hold back its statements. But it locks bytes of
+//! its file for every transaction. The supervisors of a run pass those system calls to one
+//! [`LockScheduler`], which keeps the locks in place of the kernel, and *stops* a thread before
+//! some of the calls. The caller then chooses which stopped thread proceeds. This module makes no
+//! system call itself, so it can be tested without running a program.
 //!
 //! # Where a thread stops
 //!
-//! SQLite is serializable, so a whole transaction can be one step as long as every connection waits for its
-//! locks. Stops inside transactions matter only if a connection can get "database is locked". A *test refusal* finds
-//! that out: it refuses a free lock, and looks for the sleeps of SQLite's busy handler. If they do not follow,
-//! the run is void, and the search [needs](Accesses::needed_level) a higher [`StopLevel`].
+//! SQLite is serializable, so a whole transaction can be one step as long as every connection waits
+//! for its locks. Stops inside transactions matter only if a connection can get "database is
+//! locked". To find that out, the scheduler makes a *test refusal*: it denies a lock that is free,
+//! and looks for the sleeps of SQLite's busy handler. If they do not follow, the connection has not
+//! waited. The run is then discarded, and the search [needs](Accesses::needed_level) a higher
+//! [`StopLevel`].
 //!
 //! A thread also stops before an effect that others can notice, such as a reported line. If that effect or a
 //! sleep lies within a transaction, the thread stops once more before the commit.
@@ -20,11 +23,14 @@
 //! The time of day is virtual, so that a slow machine expires no lease. It advances by a fixed amount
 //! whenever a thread proceeds, and by a microsecond with each reading.
 //!
-//! The caller ends each sleep of a program at once, by moving only that program's clock. So a sleep rules out
-//! no order. A busy timeout expires if the holder of the lock has slept for as long while it held it, or if
-//! nothing else can move. A program that polls would never let the others finish, so after a few sleeps
-//! without a write, its stop is [postponed](Stop::postponement). The last of those sleeps stands for all the polls
-//! that are left out, so it brings the program's wall clock up to that of the program that has slept longest.
+//! The caller ends each sleep of a program at once, by advancing only that program's clock. So a
+//! sleep never prevents an order of transactions from being explored. A busy timeout expires if the
+//! holder of the lock has slept for that long while holding it, or if no other thread can run.
+//!
+//! A program that polls could always run next, and the others would never finish. So after a few
+//! sleeps without a write, its stop is [postponed](Stop::postponement) until no other program can
+//! run. The last of those sleeps represents all the polls that are skipped, so it advances the
+//! program's wall clock to that of the program that has slept longest.
 
 // Only the supervisor for Linux passes calls to the scheduler.
 #![cfg_attr(
@@ -48,7 +54,8 @@ pub(crate) use self::locks::{LockRequest, Mode, PENDING_BYTE, Part};
 pub use self::scheduler::LockScheduler;
 pub(crate) use self::scheduler::{Caller, Decision, Operation};
 
-/// The SQLite database of a run. Its clones share one scheduler.
+/// The SQLite database that the programs of one run share, and whose file locks Rowlock schedules.
+/// Clones of this value share one scheduler.
 #[derive(Clone, Debug)]
 pub struct ScheduledFile {
     /// The absolute path of the database file as the programs see it, without symbolic links.
@@ -71,19 +78,22 @@ impl ScheduledFile {
     }
 }
 
-/// The places at which connections stop. Each level includes the stops of those before it.
+/// The places at which the scheduler pauses a connection, so that other programs can run first.
+/// Each level includes the stops of the levels before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopLevel {
-    /// Nowhere, which suits a setup command.
+    /// Connections are never paused. This suits a setup command, which runs alone.
     #[default]
     None,
     /// Before each transaction.
     Transactions,
-    /// Before a transaction takes the write lock, and while it holds that. A transaction that reads first and
-    /// then writes needs this, because SQLite does not let it wait.
+    /// Connections are also paused before they take the write lock, and while they hold it. This is
+    /// needed for a transaction that reads first and then writes. If another connection has the
+    /// write lock, SQLite fails such a transaction at once, regardless of the busy timeout.
     WriteLocks,
-    /// Also while a connection holds the read lock or the exclusive lock of the database file. A connection
-    /// without a busy timeout needs this.
+    /// Connections are also paused while they hold the read lock or the exclusive lock of the
+    /// database file. This is needed if a connection has no busy timeout, because any of these
+    /// locks can make it fail with "database is locked".
     AllLocks,
 }
 
@@ -92,32 +102,40 @@ pub enum StopLevel {
 pub struct StopRules {
     /// Where connections stop.
     pub level: StopLevel,
-    /// Whether test refusals check that this level suffices.
+    /// Whether the scheduler tests that `level` has enough stops. It does so by denying locks that
+    /// are free, and checking that each connection waits and retries instead of failing with
+    /// "database is locked".
     pub has_test_refusals: bool,
-    /// How many times in a row a program may sleep, or be refused a lock, before it counts as polling. A write
-    /// to the database starts the count again.
+    /// How many times in a row a program may sleep, or fail to get a lock, before it counts as
+    /// polling. A polling program runs only when no other program can. Its count restarts when it
+    /// writes to the database.
     pub sleeps: u32,
-    /// Whether a program also stops before it first reads the time of day, unless it has stopped earlier. It can
-    /// then begin its work after a [delay](LockScheduler::delay).
+    /// Whether a program is also paused before it first reads the time of day, unless it has been
+    /// paused earlier. The search can then [advance the clock](LockScheduler::delay) before the
+    /// program begins its work, as if it had started late.
     pub may_start_late: bool,
-    /// How far the time of day advances whenever a thread proceeds.
+    /// How far the virtual time of day advances each time that a stopped thread is resumed.
     pub step_time: Duration,
 }
 
 /// A connection: the index of its program, and its position among that program's connections.
 pub type ConnectionName = (usize, usize);
 
-/// A thread that waits until it is told to [proceed](crate::Supervisor::proceed).
+/// A thread that the scheduler has paused, for example before a transaction. It waits until the
+/// caller lets it [proceed](crate::Supervisor::proceed).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stop {
-    /// The position of its connection, or `None` if it has stopped before an effect outside the database.
+    /// The position of the thread's connection among the connections of its program. It is `None`
+    /// if the thread was paused before an action outside the database, such as reporting an event.
     pub connection: Option<usize>,
     /// The thread's position in the order in which the program has created its threads.
     pub thread: usize,
-    /// The connections for whose locks it waits.
+    /// The connections for whose locks the thread waits.
     pub blockers: Vec<ConnectionName>,
-    /// Set if it waits for a lock or is polling. It should then proceed only if every other stop is postponed
-    /// too, and none has a lower number here.
+    /// Set if the thread waits for a lock or is polling, so that resuming it is unlikely to make
+    /// progress. The caller should resume it only if all other stopped threads have a postponement
+    /// too, and none has a lower number. The number is `u32::MAX` for a wait in SQLite's busy
+    /// handler, and otherwise counts the program's recent sleeps and failed attempts.
     pub postponement: Option<u32>,
 }
 
@@ -141,32 +159,42 @@ pub struct Accesses {
     pub has_write_locked: bool,
     /// Whether pages of the database have been written, or a transaction that has written some has ended.
     pub has_written: bool,
-    /// Whether the operations can affect a transaction that only reads, or be affected by one. That is so if
-    /// the write lock has changed hands, or if a connection has tried to keep readers out.
+    /// Whether the order of these operations relative to another connection's read-only transaction
+    /// can matter. That is so if the holder of the write lock has changed, if a connection has
+    /// tried to lock out readers, or if a program has slept while it held a lock that blocks
+    /// commits.
     pub conflicts_with_readers: bool,
-    /// The numbers of the pages that the connections in use have ever read or written, any of which may be in
-    /// their caches. It is `None` if those pages are unknown, or if the operations were anything but whole
-    /// transactions.
+    /// The numbers of the database pages on which these operations may depend. These are all pages
+    /// that the connections involved have ever read or written, because a connection reads a cached
+    /// page without a system call.
+    ///
+    /// It is `None` if those pages are unknown, or if the operations include only a part of a
+    /// transaction.
     pub pages: Option<BTreeSet<u32>>,
     /// Whether a program has read the time of day.
     pub has_read_clock: bool,
-    /// Whether the sleeps of one program have reached the clock of another, because the first has written after
-    /// them, or because the second is polling.
+    /// Whether time that one program has slept may have advanced the wall clock of another program.
+    /// That happens when a program writes after sleeping, since no clock may be behind the
+    /// timestamps in the database. It also happens when a program polls, since its clock then
+    /// catches up with the others.
     pub has_synchronized_clocks: bool,
     /// Whether a program has used a lock on another file.
     pub has_locked_other_file: bool,
     /// The error of the last statement that did not get its lock.
     pub refusal: Option<Refusal>,
-    /// Set if a test refusal has made a statement fail. The run must then be repeated at this level.
+    /// Set if the scheduler denied a free lock to test whether a connection waits for locks, and
+    /// the test showed that the current stops do not suffice. The run must then be discarded, and
+    /// repeated with the stops of this level.
     pub needed_level: Option<StopLevel>,
 }
 
 /// The files that the programs of a run have used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileUse {
-    /// Whether a connection has locked the scheduled file.
+    /// Whether a connection has locked the SQLite database that Rowlock schedules.
     pub is_locked: bool,
-    /// Whether that file has been written without SQLite's usual locks, or has been locked in another way.
+    /// Whether the scheduled database has been written without SQLite's usual locks, or has been
+    /// locked in another way, such as with `flock`.
     pub has_unknown_locking: bool,
     /// The other SQLite databases that have been locked. Their transactions are not scheduled.
     pub other_databases: BTreeSet<PathBuf>,

@@ -34,7 +34,8 @@ pub(crate) enum Operation {
     Sleep(Duration),
     /// A reading of the time of day.
     ReadClock,
-    /// A reported line, or a connection to a service.
+    /// An effect outside the database that others can observe: the program reports an event, or
+    /// connects to a service.
     Effect,
     /// An operation on the lock of another file.
     LockOtherFile,
@@ -58,34 +59,42 @@ pub(crate) enum Decision {
 #[derive(Debug)]
 struct StoppedThread {
     connection: Option<usize>,
-    /// The sleep of the busy handler in which it has stopped, if it has.
+    /// If the thread was stopped in a sleep of SQLite's busy handler, the length of that sleep.
     busy_delay: Option<Duration>,
-    /// The connection and the request whose refusal the program has answered with a sleep of its own.
+    /// Set if the program got "database is locked" and then slept, presumably to retry by itself.
+    /// It has the index of the connection and the lock request that was denied.
     retried: Option<(usize, LockRequest)>,
-    /// The program's number of [yields](Program::yields) if one has led to this stop, or else 0.
+    /// If this stop follows a sleep or a "database is locked" error, the program's [count of such
+    /// stops](Program::yields). Otherwise 0.
     yields: u32,
     may_proceed: bool,
 }
 
 #[derive(Debug, Default)]
 struct Program {
-    /// By the number of the thread.
+    /// The program's stopped threads, by their numbers.
     stopped: BTreeMap<usize, StoppedThread>,
-    /// Whether one of its threads has ever stopped.
+    /// Whether the scheduler has ever paused a thread of this program.
     has_stopped: bool,
     /// The connection that each thread has used last. SQLite uses a connection on one thread per call.
     current: BTreeMap<usize, usize>,
-    /// The time up to which its sleeps have been accounted for.
+    /// The time on the program's monotonic clock when the scheduler last checked it. If the clock
+    /// is noticeably later at the next system call, the program has slept in between.
     clock: Duration,
-    /// Whether it has slept since its last stop.
+    /// Whether the program has slept since the scheduler last paused one of its threads.
     has_slept: bool,
-    /// The connection and the request that have given it an error since its last stop.
+    /// If the program has got "database is locked" since its last stop, the index of the connection
+    /// and the lock request that was denied.
     refused: Option<(usize, LockRequest)>,
-    /// The number of its stops since its last write that have followed a sleep or such an error.
+    /// How many of the program's stops since its last write have followed a sleep or a "database is
+    /// locked" error. A high number means that the program is polling.
     yields: u32,
-    /// The length of its sleeps since that was last [taken](LockScheduler::take_sleep).
+    /// The total virtual time for which the program has slept since the last call of
+    /// [`LockScheduler::take_sleep`].
     slept: Duration,
-    /// How far its wall clock is ahead of the common time, in addition to its own sleeps.
+    /// An offset that is added to the program's wall clock, on top of the time that all programs
+    /// share and of the program's own sleeps. It grows when a delay is injected, and when the clock
+    /// has to catch up with that of another program.
     lead: Duration,
 }
 
@@ -98,17 +107,21 @@ pub struct LockScheduler {
     /// The connection and the file of each descriptor that has been locked, by process and number.
     descriptors: BTreeMap<(i32, i32), (usize, Part)>,
     accesses: Accesses,
-    /// The write locks of each connection that had any when the accesses were last taken.
+    /// The connections that held write locks at the last call of `take_accesses`, each as its index
+    /// and the set of those locks.
     writers: Vec<(usize, u16)>,
-    /// The connections in use since the accesses were last taken, and whether each was in a transaction then.
+    /// The indexes of the connections that have been used since the last call of `take_accesses`,
+    /// each with whether it was already in a transaction at that call.
     used: BTreeMap<usize, bool>,
     /// Whether a program has mapped the database into its memory, and so reads pages without a system call.
     pub(crate) is_mapped: bool,
     /// Whether the holder of the write lock has written pages.
     is_dirty: bool,
-    /// The time of day apart from all sleeps and delays.
+    /// The part of the virtual time of day that all programs share, since the Unix epoch. Each
+    /// program's wall clock adds its own sleeps and any injected delays to this.
     common_time: Duration,
-    /// How far the times in the database can be ahead of that.
+    /// How far the timestamps that programs have written to the database can be ahead of
+    /// `common_time`, because of sleeps and injected delays.
     clock_lead: Duration,
     /// The files that the programs have used so far.
     pub file_use: FileUse,
@@ -145,7 +158,9 @@ impl LockScheduler {
                     .filter(|attempts| attempts.lag < delay)
                     .map(|attempts| (at, attempts.request))
             }
-            // A holder that sleeps itself can outlast the sleep between two attempts.
+            // The program retries after a sleep of its own. It counts as blocked only if the holder
+            // has not slept with the lock. Otherwise the lock may really still be held at the next
+            // attempt.
             _ => stopped
                 .retried
                 .filter(|(at, request)| self.age(*at, *request).is_zero()),
@@ -183,7 +198,9 @@ impl LockScheduler {
         connections.any(|connection| connection.program == program && connection.is_writing())
     }
 
-    /// Returns the time of day that the rows in the database reflect, since the Unix epoch.
+    /// Returns the current virtual time of the database, since the Unix epoch. It includes the
+    /// injected delays and the sleeps of the program that wrote last, so it is the time to compare
+    /// with timestamps in the rows.
     pub fn time(&self) -> Duration {
         self.common_time + self.clock_lead
     }
@@ -209,8 +226,13 @@ impl LockScheduler {
         }
     }
 
-    /// Returns how far a program's wall clock must be ahead of the common time in addition to its own sleeps. It
-    /// must read no row from its future, and if it polls, it must outlast the sleeps of the others.
+    /// Updates and returns the offset that is added to the caller's wall clock, on top of the
+    /// shared time and of its own sleeps.
+    ///
+    /// The offset grows in two cases. First, the clock must not be behind that of the last writer,
+    /// or the program could read a timestamp from its own future. Second, the clock of a polling
+    /// program catches up with that of the program that has slept longest, as if it had kept
+    /// polling for all that time.
     pub(super) fn lead_of(&mut self, caller: Caller) -> Duration {
         let program = self.program(caller);
         let has_slept = program.has_slept || caller.now >= program.clock + SHORTEST_SLEEP;
@@ -273,21 +295,25 @@ impl LockScheduler {
             .or_insert(self.connections[at].is_in_transaction());
     }
 
-    /// Lets a stopped thread pass when it repeats its call. `now` is the time on its monotonic clock.
+    /// Marks a stopped thread as resumed, so that it is not stopped again when it repeats its
+    /// system call. `now` is the time on its program's monotonic clock.
     pub(crate) fn allow(&mut self, program: usize, thread: usize, now: Duration) {
         self.common_time += self.rules.step_time;
         let program = self.programs.entry(program).or_default();
-        // Only the background threads of a runtime have slept while this one was stopped.
+        // Time that has passed while this thread was stopped is not a sleep of the application.
+        // Only the background threads of its runtime have slept.
         program.clock = now;
         if let Some(stopped) = program.stopped.get_mut(&thread) {
             stopped.may_proceed = true;
         }
     }
 
-    /// Decides on a system call.
+    /// Decides whether a system call is executed, succeeds without being executed, fails, or stops
+    /// its thread.
     pub(crate) fn decide(&mut self, caller: Caller, operation: Operation) -> Decision {
         let stopped = &mut self.program(caller).stopped;
-        // A signal has interrupted the wait.
+        // A stopped thread repeats its call if a signal interrupts its wait. Unless it has been
+        // resumed, it must stop again.
         if stopped
             .get(&caller.thread)
             .is_some_and(|stopped| !stopped.may_proceed)
@@ -336,7 +362,8 @@ impl LockScheduler {
         request: LockRequest,
     ) -> Mode {
         let at = self.connection(caller, descriptor, part);
-        // A connection that closes asks whether others share its `-shm` file, and keeps readers out if none does.
+        // A connection that closes asks whether other connections use the `-shm` file, and locks
+        // out readers if none does.
         self.accesses.conflicts_with_readers |= self.rules.level == StopLevel::AllLocks
             && self.connections[at].locks.has(request.locks);
         match self.holders(at, request).next() {
@@ -346,8 +373,11 @@ impl LockScheduler {
         }
     }
 
-    /// Notes that a thread uses a descriptor of the database file. SQLite examines that descriptor just before
-    /// it opens the `-shm` file, which shows to which connection the new descriptor belongs.
+    /// Records that a thread is now using the connection that owns this descriptor of the database
+    /// file.
+    ///
+    /// SQLite calls `fstat` on that descriptor just before it opens the `-shm` file. That is how
+    /// the scheduler finds out which connection the new descriptor of the `-shm` file belongs to.
     pub(crate) fn select(&mut self, caller: Caller, descriptor: i32) {
         if let Some(&(at, _)) = self.descriptors.get(&(caller.process, descriptor)) {
             self.program(caller).current.insert(caller.thread, at);
@@ -425,7 +455,8 @@ impl LockScheduler {
             .filter(move |holder| holder.locks.conflicts(request) != 0)
     }
 
-    /// Returns how long those connections have slept with their locks.
+    /// Returns the longest virtual time for which another connection's program has slept while
+    /// holding a lock that conflicts with a `request` of the connection `at`.
     fn age(&self, at: usize, request: LockRequest) -> Duration {
         let ages = self
             .holders(at, request)
@@ -433,7 +464,9 @@ impl LockScheduler {
         ages.max().unwrap_or_default()
     }
 
-    /// Adds the time for which a program has slept since its last call to its locks, and to their waiters.
+    /// Finds out from the caller's monotonic clock how long its program has slept since its last
+    /// system call. That time is added to the age of the locks that the program holds, and counts
+    /// toward the busy timeouts of the connections that wait for those locks.
     fn account_for_sleep(&mut self, caller: Caller) {
         let program = self.program(caller);
         let slept = caller
@@ -491,7 +524,12 @@ impl LockScheduler {
         Decision::Stop
     }
 
-    /// Concludes that a connection has given up a lock, unless its busy handler has slept since the refusal.
+    /// Ends the attempts of the connection `at` to get a lock that it was denied, unless its busy
+    /// handler has slept since then and so is still waiting.
+    ///
+    /// Without that sleep, SQLite has given up. This records the resulting "database is locked"
+    /// error or, if the lock was denied only as a test, the higher stop level that the search
+    /// needs.
     fn end_unless_waiting(&mut self, at: usize) {
         let connection = &mut self.connections[at];
         let Some(attempts) = connection.attempts.take_if(|attempts| !attempts.has_slept) else {
@@ -538,7 +576,9 @@ impl LockScheduler {
         }
         let is_blocked = self.holders(at, request).next().is_some();
         let connection = &mut self.connections[at];
-        // A connection in WAL mode that closes tries to keep readers out. Those that wait do not notice that.
+        // A connection in WAL mode tries to lock out readers when it closes. That does not affect
+        // readers with a busy timeout, so it is a conflict only at the level for connections
+        // without one.
         let is_noticed = role == Role::Commit || level == StopLevel::AllLocks;
         self.accesses.has_used_locks = true;
         self.accesses.conflicts_with_readers |= role == Role::Checkpoint
@@ -576,7 +616,9 @@ impl LockScheduler {
         let age = self.age(at, request);
         let connection = &mut self.connections[at];
         let earlier = connection.attempts;
-        // A busy handler that begins its transaction again may find a read mark in use, and takes another.
+        // While SQLite retries a transaction, it may find a read-mark lock in use, and then takes
+        // another one. That harmless denial must not replace the record of the lock that it is
+        // waiting for.
         if earlier.is_some_and(|earlier| refusal.is_none() && earlier.refusal.is_some()) {
             return;
         }

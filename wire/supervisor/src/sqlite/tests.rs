@@ -96,7 +96,8 @@ impl Programs {
         self.end(program);
     }
 
-    /// Returns programs of which the first holds the write lock, and the second has just been refused it.
+    /// Returns two programs. The first holds the write lock, and the second has just been denied
+    /// that lock.
     fn contending() -> Programs {
         let mut programs = Programs::new(StopLevel::WriteLocks);
         for (program, expected) in [(0, Decision::Succeed), (1, Decision::Refuse)] {
