@@ -139,7 +139,10 @@ function fail() {
 function assertReported() {
   const messages = entries("error").map(({ message }) => message);
   assert.equal(messages.length, 1, messages.join("\n"));
-  assert.match(messages[0], /could not record a test of .*detour.test.mjs \(RangeError at detour.cjs:\d+: injected\)$/);
+  assert.match(
+    messages[0],
+    /could not record a test of .*detour.test.mjs \(RangeError at detour.cjs:\d+: injected\); this is a bug in Rowlock; please report it$/,
+  );
 }
 
 test("a server listens although the hook of listen fails", (t) => {

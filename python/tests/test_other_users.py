@@ -50,7 +50,7 @@ def test_the_port_of_a_program_refuses_another_user(tmp_path):
     (tmp_path / "setup.sql").write_text("CREATE TABLE counter (n int)")
     command = [find_binary(), "run", "--setup=setup.sql", "--", *AS_NOBODY, "bash", "-c", GREET]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert result.stderr.count("refused a connection from another user") == 1, result
+    assert result.stderr.count("rejected a connection from another user") == 1, result
 
 
 @pytest.mark.parametrize("has_diagnostics", [True, False])

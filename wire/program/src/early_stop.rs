@@ -104,7 +104,10 @@ impl<K: Ord> SearchedStatements<K> {
         };
         let text = |new: &LaterStatement<K>| {
             let statement = Vec::from_iter(new.sql.split_whitespace()).join(" ");
-            format!("`{name}` always stopped as idle before it had sent: {statement}")
+            format!(
+                "a statement was not checked, because in every run `{name}` was told that it is \
+                 idle, and stopped before it had sent: {statement}"
+            )
         };
         let mut new = later.iter().filter(|sent| !self.sent.contains(&sent.kind));
         match new.clone().find(|new| !has_polled || !is_on_timer(new)) {
@@ -128,7 +131,9 @@ impl StopFinding {
             StopFinding::OmitsMaintenance(text) => notes.push(Note::assumption(text)),
             StopFinding::Unknown(name) => {
                 *verdict = Verdict::stopped(format!(
-                    "stopped before it was known whether `{name}` stops as idle too early"
+                    "`{name}` stops when it is told that it is idle, and Rowlock could not run it \
+                     again to check that it has done its work by then; make sure that it behaves \
+                     the same in every run, and that no time limit ends the check"
                 ));
             }
             StopFinding::TooEarly(text) => {
@@ -173,7 +178,10 @@ mod tests {
     }
 
     fn unsent(sql: &str) -> String {
-        format!("`w` always stopped as idle before it had sent: {sql}")
+        format!(
+            "a statement was not checked, because in every run `w` was told that it is idle, and \
+             stopped before it had sent: {sql}"
+        )
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl Control {
             Some(Message::Error(message)) => return Err(failure(message)),
             _ => None,
         };
-        let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
+        let pid = pid.ok_or_else(|| failure("it did not report the ID of the new process"))?;
         control.stream.get_ref().set_nonblocking(true)?;
         if !config.is_empty() {
             let supervisor = supervise(pid, &stderr, config).map_err(ProgramError::Unrestricted)?;
@@ -167,13 +167,17 @@ impl Control {
             None => Ok(None),
             Some(Message::Exited(code)) => Ok(Some(ExitStatus::from_raw(code << 8))),
             Some(Message::Signaled(signal)) => Ok(Some(ExitStatus::from_raw(signal))),
-            Some(message) => Err(failure(format!("unexpected message {message:?}"))),
+            Some(message) => Err(failure(format!(
+                "it sent the unexpected message {message:?}; this is a bug in Rowlock; please report it"
+            ))),
         }
     }
 
     fn receive(&mut self) -> Result<Option<Message>, ProgramError> {
         match self.stream.read_until(b'\n', &mut self.line) {
-            Ok(0) => Err(failure("it closed the connection")),
+            Ok(0) => Err(failure(
+                "it closed its connection to Rowlock, probably because it has exited; see its output",
+            )),
             Ok(_) => serde_json::from_slice(&std::mem::take(&mut self.line))
                 .map(Some)
                 .map_err(failure),

@@ -27,9 +27,10 @@ const LINE: &[u8] = b"idle\n";
 
 /// The advice to show if a worker got the idle signal, and shut down, during a sleep that came
 /// before or in the middle of its work.
-pub const START_UP_ADVICE: &str = "a worker counts as idle in any sleep, also at its start or in a \
-    handler; let it wait for the idle signal only after that sleep, or let it finish its work when \
-    it is told to stop";
+pub const START_UP_ADVICE: &str = "Rowlock tells a worker that it is idle during any sleep, even \
+    one before its first poll or in the middle of a job; make the worker wait for the idle signal \
+    (`db.idle()` in Rust, or the pipe in ROWLOCK_IDLE_FILE) only after that sleep, or make it \
+    finish its current job before it stops";
 
 #[derive(Debug)]
 pub(crate) struct IdleSignal {

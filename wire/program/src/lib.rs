@@ -485,7 +485,11 @@ pub enum ProgramError {
     Unconfined,
     /// The private view of the file system, which keeps a program from changing real files, could
     /// not be created, refreshed or rolled back.
-    #[error("cannot give the program a private view of the files: {0}")]
+    #[error(
+        "cannot set up the private copies of files that keep the program from changing your real \
+         ones: {0}; if this system is not out of memory, disk space or file descriptors, please \
+         report this as a bug in Rowlock"
+    )]
     View(io::Error),
     /// A forked function could not be supervised, so it was not called.
     #[error(
@@ -498,10 +502,14 @@ pub enum ProgramError {
     #[error(transparent)]
     DatabaseService(DatabaseService),
     /// The fork server is unreachable, or rejected the request.
-    #[error("the fork server failed: {0}")]
+    #[error("the test process that Rowlock forks for each run has failed: {0}")]
     ForkServer(String),
     /// The program has reported more events than are kept.
-    #[error("it reported more than {} MiB of events in one run", events::TOTAL_BYTES_MAX >> 20)]
+    #[error(
+        "the program reported more than {} MiB of events in one run; make it report fewer or \
+         shorter lines",
+        events::TOTAL_BYTES_MAX >> 20
+    )]
     TooManyEvents,
     /// The program was killed by [`kill_all`].
     #[error("interrupted")]

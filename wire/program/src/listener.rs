@@ -92,7 +92,7 @@ impl PrivateListener {
             Some(owner) if owner == 0 || owner == current_user() => Ok(true),
             Some(owner) => {
                 warn_once(format!(
-                    "refused a connection from another user of this machine (user ID {owner}); \
+                    "rejected a connection from another user of this machine (user ID {owner}); \
                      programs must run as the same user as Rowlock"
                 ));
                 Ok(false)
@@ -162,8 +162,9 @@ fn working_lookup() -> io::Result<Option<OwnerLookup>> {
         owner.is_ok_and(|owner| owner == Some(current_user()))
     });
     if found.is_none() {
-        let message = "this system does not tell who owns a connection, so other users of the \
-                       machine can connect to Rowlock's ports";
+        let message = "on this system, Rowlock cannot find out which user has opened a connection, \
+                       so other users of the machine can connect to Rowlock's ports; if you share \
+                       the machine, do not run Rowlock with private data";
         warn_once(message.to_owned());
     }
     Ok(*FOUND.get_or_init(|| found))

@@ -74,10 +74,16 @@ impl Denial {
     pub fn advice(&self) -> &'static str {
         match &self.attempt.target {
             Target::Socket(address) => self.advice_on_socket(address),
-            Target::Process(_) => "every run would send that signal again",
+            Target::Process(_) => {
+                "Rowlock runs the program many times, and each run would signal that process \
+                 again; turn off the code that sends the signal while Rowlock runs the program"
+            }
             Target::File(_) if !self.needs_namespaces() => {
-                "Rowlock cannot give it a private copy of a pipe, a device, a renamed directory, or a \
-                 file in a directory that has a mount point below it or belongs to another user or group"
+                "Rowlock lets a program change only private copies of files, and cannot make one \
+                 for a pipe, a device, a renamed directory, or a file in a directory that has a \
+                 mount point below it or belongs to another user or group; make the program use an \
+                 ordinary file in its temporary directory instead, or turn off that code while \
+                 Rowlock runs it"
             }
             Target::File(_) | Target::IpcObject => {
                 "allow user namespaces, which Rowlock needs to keep this change private: start Docker with \
@@ -92,9 +98,9 @@ impl Denial {
             return scanning.advice(address, self.is_function);
         }
         if self.is_function {
-            "use the DATABASE_URL that is set while the function runs, and replace a URL that \
-             was read earlier in `after_fork`; for another service, add its address to \
-             `allow_services`"
+            "use the DATABASE_URL that Rowlock sets while the function runs; if the application \
+             has read its database URL before that, replace the URL in the `after_fork` callback; \
+             for another service, add its address to `allow_services`"
         } else {
             "use the DATABASE_URL that Rowlock sets; for another service, pass \
              `--allow-service ADDRESS` to `rowlock run` or set `allow_services` in a scenario; \

@@ -227,19 +227,21 @@ impl Scanning {
             (true, false) => {
                 "that looks like a database, whose rows a race would change. For MySQL, pass \
                  `--on mysql`. For another port of localhost, start the scan with that address in \
-                 DATABASE_URL, and Rowlock leads it to its temporary server. Otherwise use the \
+                 DATABASE_URL, and Rowlock redirects it to its temporary server. Otherwise use the \
                  DATABASE_URL that Rowlock sets, or leave the route out with `--ignore-route`"
             }
             (false, true) => {
-                "if it is a database, use the connection of the ORM. Only for another kind of \
-                 service, pass `--rowlock-allow-service ADDRESS`. Every run then really \
-                 calls it, so use a local stand-in for mail or payments"
+                "if that address is a database, use the ORM's connection instead, which Rowlock \
+                 redirects. Only if it is another kind of service, allow it with \
+                 `--rowlock-allow-service ADDRESS`. Every run then really calls the service, so \
+                 use a local fake for mail or payments"
             }
             (false, false) => {
-                "if it is a database, use the DATABASE_URL that Rowlock sets, or for a port of \
-                 localhost start the scan with that address in DATABASE_URL. Only for another kind \
-                 of service, pass `--allow-service ADDRESS`. Every run then really \
-                 calls it, so use a local stand-in for mail or payments"
+                "if that address is a database, use the DATABASE_URL that Rowlock sets instead. \
+                 For a database on localhost, you can also start the scan with its address in \
+                 DATABASE_URL, and Rowlock redirects the connections. Only if it is another kind \
+                 of service, allow it with `--allow-service ADDRESS`. Every run then really calls \
+                 the service, so use a local fake for mail or payments"
             }
         }
     }

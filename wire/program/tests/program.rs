@@ -275,7 +275,8 @@ fn programs_that_cannot_start_say_why() {
         "the command is empty"
     );
     let forked = error(Program::forked("/absent".into(), "f".to_owned()));
-    assert!(forked.starts_with("the fork server failed: cannot connect to `/absent`"));
+    let start = "the test process that Rowlock forks for each run has failed";
+    assert!(forked.starts_with(&format!("{start}: cannot connect to `/absent`")));
 }
 
 #[test]

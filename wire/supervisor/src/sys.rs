@@ -155,7 +155,9 @@ mod linux {
         let reaped = helper.and_then(|pid| waitpid(pid, Some(WaitPidFlag::__WALL)));
         mask.thread_set_mask()?;
         reaped?;
-        let outcome = outcome.ok_or_else(|| io::Error::other("a helper process was killed"))?;
+        let outcome = outcome.ok_or_else(|| {
+            io::Error::other("the process that mounts the file systems was killed")
+        })?;
         outcome.unwrap_or_else(|panic| panic::resume_unwind(panic))
     }
 

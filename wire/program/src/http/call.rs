@@ -208,7 +208,10 @@ impl Call {
                 _ => error.to_string(),
             };
             let service = self.service();
-            format!("got no response from the service at {service}: {reason}")
+            format!(
+                "got no response from the service at {service}: {reason}; check that the service \
+                 is running and answers HTTP requests"
+            )
         })
     }
 

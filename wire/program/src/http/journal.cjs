@@ -37,7 +37,9 @@ const errors = new Map()
 process.once('exit', flushErrors)
 
 function reportError(error) {
-  const message = `Rowlock could not record a test of ${SCRIPT} (${describe(error)})`
+  const message =
+    `Rowlock could not record a test of ${SCRIPT} (${describe(error)}); ` +
+    'this is a bug in Rowlock; please report it'
   if (!errors.has(message)) errors.set(message, false)
   flushErrors()
 }

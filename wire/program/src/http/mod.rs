@@ -66,8 +66,12 @@ impl ServerState {
     pub fn describe_hang(&self) -> String {
         match self.in_progress.first() {
             Some(title) => format!("did not respond to {title}"),
-            None if self.is_listening => "did not become idle".to_owned(),
-            None => "did not listen on 127.0.0.1 at the port in `PORT` or `{port}`".to_owned(),
+            None if self.is_listening => {
+                "had no request in progress, but did not become idle".to_owned()
+            }
+            None => "did not listen on 127.0.0.1 at the port that Rowlock passes in the variable \
+                     `PORT` and in place of `{port}` in the command"
+                .to_owned(),
         }
     }
 }
@@ -233,7 +237,9 @@ impl Client {
                 Exit::Failure(format!("{failure}, and the server exited ({cause})"))
             }
             _ if self.unsent.is_empty() => process,
-            _ => Exit::Failure(format!("the server exited before a request ({cause})")),
+            _ => Exit::Failure(format!(
+                "the server exited before it had received all requests ({cause})"
+            )),
         };
         self.has_exited_unsuccessfully = exit != Exit::Success;
         exit

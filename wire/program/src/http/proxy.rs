@@ -420,7 +420,10 @@ fn relay_response(
             _ => {
                 let unsent = [&closing(&head), &bytes[length..]].concat();
                 if is_stream {
-                    return Ok((Err("the response is a stream of events".into()), unsent));
+                    return Ok((
+                        Err("the response is a stream of events, which may never end".into()),
+                        unsent,
+                    ));
                 }
                 break unsent;
             }

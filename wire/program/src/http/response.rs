@@ -83,7 +83,7 @@ pub(super) fn message(
 ) -> Result<Message<'_>, Problem> {
     if bytes.len() > BODY_MAX_BYTES {
         return Err(Problem::Invalid(format!(
-            "more than {BODY_MAX_BYTES} bytes"
+            "it exceeds Rowlock's limit of {BODY_MAX_BYTES} bytes"
         )));
     }
     loop {
