@@ -34,8 +34,8 @@ pub enum Demand {
         secret: i32,
     },
     /// The connection itself, rather than the server, has answered this statement with an
-    /// `unsupported` error. It remains usable, but the client no longer sees what a real server
-    /// would send, so no verdict may rest on this run.
+    /// `unsupported` error. The connection remains usable, but the client no longer sees what a
+    /// real server would send, so the caller must not base a verdict on this run.
     Unsupported(Arc<str>, DbError),
     /// Send the remaining output, then close the connection and terminate its session.
     Close,
@@ -58,8 +58,8 @@ pub trait ClientConnection: Send {
     /// that ends the session has an effect.
     fn complete(&mut self, reply: &ClientReply);
 
-    /// Ends the connection because of `error`, which the client receives unless it stands for a
-    /// network failure.
+    /// Ends the connection because of `error`. The client receives the error, unless it represents
+    /// a network failure, in which case the connection just closes.
     fn terminate(&mut self, error: &DbError);
 
     /// Returns and clears the bytes to send to the client.
@@ -92,13 +92,16 @@ pub trait ClientConnection: Send {
         None
     }
 
-    /// Recognizes a request that concerns the set of such databases.
+    /// Parses `sql` if it creates, drops or lists databases. The caller must handle such a
+    /// statement itself, because each simulated database is a separate engine. Returns `None` for
+    /// any other statement.
     fn database_statement(&self, _sql: &str) -> Option<DatabaseStatement> {
         None
     }
 }
 
-/// A statement that no single engine can answer, because it concerns the set of databases.
+/// A statement that creates, drops or lists databases. Each simulated database is a separate
+/// engine, so no single engine can execute it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseStatement {
     /// `CREATE DATABASE` for an empty database with this name.
@@ -136,8 +139,9 @@ impl Greeting {
         }
     }
 
-    /// Returns a greeting that is the same for all connections, so that it does not distinguish the
-    /// histories of a program.
+    /// Returns a greeting with a fixed process ID and key. With the real ones, a program would
+    /// receive different bytes depending on the order in which sessions were opened, and could not
+    /// be recorded once for all schedules.
     pub(crate) fn anonymous(server: &dyn Protocol) -> Greeting {
         let pid = match protocol_of(server.protocol_dialect()) {
             WireProtocol::MySql => rowlock_mysql_packets::ANONYMOUS_CONNECTION_ID as i32,
@@ -146,8 +150,9 @@ impl Greeting {
         Greeting::new(server, pid, 0)
     }
 
-    /// Returns the anonymous greeting for a checked program. Unlike a program of the setup, it connects
-    /// through the pooler if the server has one.
+    /// Returns the greeting, with a fixed process ID and key, for a program under test. Such a
+    /// program connects through the transaction pooler if the server has one, whereas a setup
+    /// command always connects directly.
     pub(crate) fn for_checked_program(server: &dyn Protocol) -> Greeting {
         Greeting {
             is_pooled: server.has_pooler(),

@@ -48,14 +48,16 @@ impl Substitution {
     }
 }
 
-/// What a simulator does with some messages.
+/// The result of sending some of a client's recorded messages to a simulated server.
 #[derive(Clone, Debug, Default)]
 pub struct Replayed {
-    /// The SQL text of each request, after the substitution.
+    /// The SQL text of each request, with the simulator's UUIDs and timestamps in place of the real
+    /// server's.
     pub requests: Vec<Arc<str>>,
     /// The results of the statements that it executed.
     pub results: Vec<QueryResult>,
-    /// The first error. A statement that waits, or that closes the connection, is `unsupported`.
+    /// The first error. A statement that blocks, or that closes the connection, gives an
+    /// `unsupported` error.
     pub error: Option<DbError>,
     /// Whether a statement used a table, a sequence or a lock.
     pub has_shared_access: bool,
@@ -64,7 +66,8 @@ pub struct Replayed {
 }
 
 impl Replayed {
-    /// Submits a request with the text `sql`, and adds everything but its results.
+    /// Executes a request with the text `sql`, and records its text, trace and error in `self`. The
+    /// caller records the results from the returned response.
     fn submit(
         &mut self,
         engine: &mut BoxedEngine,
@@ -103,7 +106,8 @@ struct Client {
 pub struct Replayer {
     /// The server, which must implement the protocol.
     pub engine: BoxedEngine,
-    /// The replacements to make in requests.
+    /// The UUIDs and timestamps of the real server that are replaced by the simulator's in
+    /// requests.
     pub substitution: Substitution,
     connections: BTreeMap<usize, Client>,
     closed: VecDeque<SessionId>,
@@ -122,8 +126,9 @@ fn protocol(engine: &mut BoxedEngine) -> Result<&mut dyn Protocol, DbError> {
 }
 
 impl Replayer {
-    /// Starts the clock of an empty server at `now_micros`. Servers with different values of
-    /// `skipped_sessions` generate different random values and session IDs.
+    /// Creates a replayer for an empty server, and starts its clock at `now_micros`. First opens
+    /// and closes `skipped_sessions` sessions, so that servers with different values of it generate
+    /// different random values and session IDs.
     ///
     /// # Errors
     /// Fails if the server does not implement the protocol.
@@ -257,7 +262,8 @@ impl Replayer {
     }
 }
 
-/// Lets time pass for a statement that is blocked although it waits for no other session.
+/// Advances the clock until a statement that is blocked without waiting for another session, as in
+/// `pg_sleep`, can continue. Returns `Blocked` if that does not help.
 fn finish_sleep(engine: &mut BoxedEngine) -> Progress {
     let mut deadlines = Vec::new();
     let mut events = Vec::new();

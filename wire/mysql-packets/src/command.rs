@@ -100,7 +100,8 @@ fn collation_of_new_user(body: &[u8]) -> Option<u16> {
 #[derive(Debug, Default)]
 pub struct Parameters {
     count: usize,
-    /// The type of each parameter, and whether it is unsigned. A client may send them only once.
+    /// The type of each parameter, and whether it is unsigned. They are kept because a client may
+    /// send them only with the first execution.
     types: Vec<(ColumnType, bool)>,
     long_data: BTreeMap<usize, Vec<u8>>,
 }

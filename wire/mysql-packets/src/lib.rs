@@ -16,7 +16,8 @@ pub use self::command::{Command, Parameters};
 pub use self::handshake::{CAPABILITIES, Login};
 pub use self::packet::{Inbox, OkPacket, Outbox, Packet};
 
-/// The connection ID that a program is told if it must be the same in every run. No session has it.
+/// The connection ID in the handshake for a program that must receive the same bytes in every run.
+/// No real session has this ID.
 pub const ANONYMOUS_CONNECTION_ID: u32 = 2_000_000_001;
 
 /// Returns whether a query is a `KILL` of [`ANONYMOUS_CONNECTION_ID`], which is how a driver cancels

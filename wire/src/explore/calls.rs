@@ -1,7 +1,8 @@
 //! The calls of a program to HTTP services.
 //!
-//! A call is a step, and its response is an input of the program. The service is asked once for
-//! each distinct call, whatever the history, so that all schedules see the same generated IDs.
+//! The explorer schedules each call like a statement, and the response is an input of the program.
+//! Each distinct call is sent to the real service only once, and its response is reused, so that
+//! all schedules see the same generated IDs.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -22,10 +23,11 @@ use super::recording::{Input, Recording};
 use super::symbols::Bindings;
 use super::tokens::{Token, Tokens};
 
-/// A call of a program. Only its line and its key must be the same in two runs.
+/// A call of a program to an HTTP service. When two runs are compared, its `line` (the method, path
+/// and body) and its idempotency key must agree, but other headers may differ.
 #[derive(Clone, Debug)]
 pub(super) struct RecordedCall {
-    /// Its position among the calls of the run.
+    /// The index of the call among all calls of the run.
     pub(super) number: usize,
     pub(super) line: Arc<str>,
     pub(super) key: Option<Arc<str>>,
@@ -43,7 +45,8 @@ impl RecordedCall {
         }
     }
 
-    /// Returns the line, followed by the key if there is one.
+    /// Returns the method, path and body of the call, followed by the idempotency key if there is
+    /// one.
     pub(super) fn description(&self) -> Arc<str> {
         match &self.key {
             Some(key) => format!("{} with Idempotency-Key {key}", self.line).into(),
@@ -51,7 +54,8 @@ impl RecordedCall {
         }
     }
 
-    /// Returns the parts that two runs must agree on, apart from tokens.
+    /// Returns the parts of the call that two runs must agree on: the address of the service, and
+    /// the method, path, body and idempotency key with their UUIDs and timestamps masked.
     pub(super) fn form(&self) -> (String, Arc<str>) {
         (self.request.service(), self.masked().description())
     }
@@ -67,16 +71,17 @@ impl Tokens for RecordedCall {
     }
 }
 
-/// A response of a service. Exchanges are equal if their statuses and bodies are.
+/// A response of an HTTP service to a call. Two are equal if their statuses and bodies are.
 #[derive(Debug)]
 pub(super) struct Exchange {
-    /// The tokens of the line that the service received.
+    /// The UUIDs and timestamps in the path and body that the service received.
     sent: Vec<Token>,
     response: CallResponse,
 }
 
 impl Exchange {
-    /// Sends a call to its service, whatever other calls have been made.
+    /// Sends a call to its service and returns the response, without reusing the response to an
+    /// earlier call.
     pub(super) fn fetch(call: &RecordedCall, timeout: Duration) -> Result<Exchange, Stop> {
         Ok(Exchange {
             sent: call.line.tokens(),
@@ -84,8 +89,9 @@ impl Exchange {
         })
     }
 
-    /// Returns the response to a run's own `call`. Where it repeats a generated value of the
-    /// request, it has that of the run.
+    /// Returns the stored response, adapted to the equivalent `call` of another run. For example,
+    /// if the service received `GET /orders/UUID` and repeated that UUID in the body, the result
+    /// has the UUID from `call` in its place.
     pub(super) fn response_to(&self, call: &RecordedCall) -> CallResponse {
         let own: HashMap<_, _> = self.sent.iter().zip(call.line.tokens()).collect();
         self.response.map_body(|body| {
@@ -109,26 +115,33 @@ impl Hash for Exchange {
     }
 }
 
-/// What distinguishes a call to a service from those that get another response.
+/// Distinguishes calls to a service that have the same method, path and body but need separate
+/// responses. Such calls with the same identity share one stored response.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Identity {
-    /// Its idempotency key.
+    /// The idempotency key of a call other than `GET`. Equal calls with that key get the same
+    /// response.
     Key(Arc<str>),
-    /// The number of equal calls that the instance has made before.
+    /// For a `GET`, the number of equal calls that this instance of the program has made before.
     Read(usize),
-    /// The same, and the name of the instance, because each such call may create a new object.
+    /// For any other call without an idempotency key, the number of equal calls that the instance
+    /// has made before, and the name of the instance. Instances do not share the response, because
+    /// each such call may create a new object.
     Write(usize, Arc<str>),
 }
 
-/// What equal calls have in common.
+/// The address of a service, and the method, path, body and idempotency key of a call with their
+/// UUIDs and timestamps masked. Calls count as equal if they agree in these.
 type CallForm = (String, Arc<str>);
 
 /// The responses that the services of a program have given.
 #[derive(Default)]
 pub(super) struct Exchanges {
-    /// The responses by the form and the identity of the call, or `None` where there was none.
+    /// The response to each distinct call so far, or `None` if the call failed.
     known: HashMap<(CallForm, Identity), Option<Arc<Exchange>>>,
-    /// The `GET` requests that got the same response twice, with that response.
+    /// The `GET` requests that got the same response when sent twice in a row, with that response.
+    /// They are sent again after each other kind of call, to detect whether that call changes the
+    /// response.
     stable: Vec<(Arc<Call>, CallResponse)>,
 }
 
@@ -162,12 +175,14 @@ impl Exchanges {
     }
 }
 
-/// The calls of one simulated process.
+/// The calls to HTTP services of one simulated process.
 #[derive(Default)]
 pub(super) struct Calls {
-    /// Those that it has not performed yet, with their responses.
+    /// The calls that the program has started and the explorer has not scheduled yet, with their
+    /// responses.
     waiting: Vec<(RecordedCall, Arc<Exchange>)>,
-    /// How many of each form it has made.
+    /// How many equal calls the process has made, by the address of the service and the text of the
+    /// call with its UUIDs and timestamps masked.
     counts: BTreeMap<(String, Arc<str>), usize>,
 }
 
@@ -176,8 +191,8 @@ impl Calls {
         !self.waiting.is_empty()
     }
 
-    /// Adds the calls of a step. Returns whether all have a response; otherwise the history is cut
-    /// off.
+    /// Fetches the responses to the program's new `calls`, and queues the calls for the explorer.
+    /// Returns `false` if one of them gets no response, in which case the process cannot continue.
     pub(super) fn add(
         &mut self,
         calls: &[RecordedCall],
@@ -202,8 +217,8 @@ impl Calls {
         true
     }
 
-    /// Waits until the explorer lets one of the calls happen, and returns its position. The process
-    /// can be delayed or crash before that step and after it.
+    /// Waits until the explorer schedules one of the waiting calls, and returns its index in
+    /// `waiting`. The process can be delayed or crash before the call and after it.
     pub(super) async fn next(&self, host: &SimHost) -> usize {
         let action = |(call, _): &(RecordedCall, _)| ClientAction::Call(call.description());
         let actions: Vec<_> = self.waiting.iter().map(action).collect();
@@ -214,7 +229,8 @@ impl Calls {
         chosen.expect("the simulator performs one of the actions")
     }
 
-    /// Passes the call at a position to the monitors, and returns its response.
+    /// Removes the waiting call with the index `at`, and returns its response as the program's next
+    /// input. Unless the call is a `GET`, it is also emitted as an event that properties can check.
     pub(super) fn complete(&mut self, at: usize, host: &SimHost) -> Input {
         let (call, exchange) = self.waiting.remove(at);
         if call.request.is_event() {

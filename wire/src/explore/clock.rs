@@ -11,10 +11,13 @@ use rowlock_model::{Outcome, Value};
 
 use super::tokens::{SECOND, Token, rewrite_text, uuid_version};
 
-/// The distance from a multiple of 50 ms up to which a timestamp counts as derived from the clock.
+/// A timestamp counts as derived from the simulated clock if it is less than this many microseconds
+/// after a multiple of 50 ms since the start. Programs add round durations to the time, and each
+/// reading advances the clock slightly.
 const TICKS_MAX: i64 = 10_000;
 
-/// The distance from a reading up to which a timestamp counts as derived from it: ten years.
+/// The largest distance from a clock reading, in microseconds, at which a timestamp counts as
+/// derived from that reading: ten years.
 const OFFSET_MAX: u64 = 3_660 * civil::DAY_MICROS.unsigned_abs();
 
 fn with_offset(origin: &str, offset_micros: i64) -> String {
@@ -38,7 +41,8 @@ pub(super) fn start_of_second(micros: i64) -> i64 {
 pub struct StartTime {
     /// When the setup command started.
     setup_micros: i64,
-    /// The times that its statements have read, oldest first.
+    /// The clock readings of the setup command's statements, such as the results of `now()`, oldest
+    /// first.
     setup_readings: Vec<i64>,
     micros: i64,
 }
@@ -120,7 +124,8 @@ impl StartTime {
         if (self.setup_micros..self.micros).contains(&micros) {
             return Some("setup time".to_owned());
         }
-        // The fraction of a second tells from which reading a deadline was computed.
+        // A timestamp that is a whole number of seconds away from a reading, such as
+        // `now() + interval '30 s'`, was almost certainly computed from that reading.
         let offsets = self
             .setup_readings
             .iter()

@@ -19,14 +19,18 @@ use super::recording::{Recording, Step};
 use super::symbols::{Bindings, generalize};
 use super::tokens::Tokens;
 
-/// Waits until the explorer lets a request arrive, and returns which of `titles` it has.
+/// Waits until the explorer delivers one of the HTTP requests in `titles` to the program, and
+/// returns the title of that request, such as `POST /orders`.
 pub(super) async fn arrival(host: &SimHost, titles: &[Arc<str>]) -> Arc<str> {
     let actions: Vec<_> = titles.iter().cloned().map(ClientAction::Receive).collect();
     let chosen = host.perform_one("request", &actions).await;
     Arc::clone(&titles[chosen.expect("the simulator performs one of the actions")])
 }
 
-/// Shows responses in the output of the process, judges them, and passes them to the properties.
+/// Reports the HTTP responses of a process to the explorer. Each is added to the output of the
+/// process, recorded for the comparison with serial runs, and emitted as an event for the
+/// properties. Unless `may_fail` is set, a server error or a missing response also fails the
+/// process.
 pub(super) fn report(host: &SimHost, responses: &[Response], bindings: &Bindings, may_fail: bool) {
     for response in responses {
         let line = Arc::<str>::from(format!("{response}\n"));
@@ -43,13 +47,15 @@ pub(super) fn report(host: &SimHost, responses: &[Response], bindings: &Bindings
     }
 }
 
-/// Returns the parts of some responses that must be the same in two runs.
+/// Returns the title of the request and the status code of each response. Two runs with the same
+/// inputs must agree in these.
 pub(super) fn statuses(responses: &[Response]) -> Vec<(Arc<str>, Option<u16>)> {
     let status = |r: &Response| (Arc::clone(&r.request), r.status.clone().ok());
     responses.iter().map(status).collect()
 }
 
-/// Gives a recorded response the generated values of one simulated process.
+/// Replaces the placeholders in a recorded response by the UUIDs and timestamps of one simulated
+/// process.
 fn instantiate(response: &Response, bindings: &Bindings) -> Response {
     let instantiate_path = |path: &str| bindings.instantiate(&path.into()).to_string();
     Response {
@@ -59,11 +65,14 @@ fn instantiate(response: &Response, bindings: &Bindings) -> Response {
     }
 }
 
-/// Combines the responses of two runs, which must have the same [`statuses`].
+/// Combines the HTTP responses of two runs into the responses to record. Generated UUIDs and
+/// timestamps become placeholders, and any other text that differs is masked. The runs must have
+/// the same [`statuses`].
 pub(super) fn merge([first, second]: [&[Response]; 2], bindings: [&Bindings; 2]) -> Vec<Response> {
     let mut unmatched = Vec::from_iter(second);
     let mut merge_with_closest = |response: &Response| {
-        // Equal requests can end in the same step, and generated values then decide their order.
+        // Equal requests can complete at once. Their responses are then sorted by content, which
+        // includes generated values, so they can be in a different order in each run.
         let is_candidate = |other: &Response| {
             other.request == response.request
                 && other.status.as_ref().ok() == response.status.as_ref().ok()
@@ -92,8 +101,9 @@ fn merge_pair([first, second]: [&Response; 2], bindings: [&Bindings; 2]) -> Resp
     }
 }
 
-/// Generalizes each segment of a path and each parameter of its query separately, so that one that varies
-/// does not hide the others.
+/// Merges the `Location` paths of two runs, masking what differs. Each segment of the path and each
+/// parameter of the query is merged separately, so that a random one does not cause the others to
+/// be masked too.
 fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
     const SEPARATORS: [char; 4] = ['/', '?', '&', '='];
     let mut others = second.split(SEPARATORS);
@@ -108,8 +118,8 @@ fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
     })
 }
 
-/// Replaces generated values by placeholders, and cuts the text off before the first word that still
-/// differs.
+/// Merges the excerpts of the response bodies of two runs, for display. Replaces generated values
+/// by placeholders, and cuts the text off before the first word that still differs.
 fn merge_excerpts(excerpts: [&str; 2], bindings: [&Bindings; 2]) -> String {
     let [first, second] = [0, 1].map(|side| {
         let excerpt = Arc::<str>::from(excerpts[side]);
@@ -135,12 +145,12 @@ fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Resp
     outcomes
 }
 
-/// Returns the notes on a server. The statuses of a request are listed if it may never have reached
-/// its handler, as after a redirect to a login page.
+/// Returns a note for each HTTP request that may never have reached its handler in the server
+/// `name`, as after a redirect to a login page. The note lists the statuses of the responses.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let describe = |status: &Option<u16>| status.map_or("nothing".to_owned(), |s| s.to_string());
     let outcomes = outcomes(recording);
-    // Changes cannot be attributed to one of several requests.
+    // With several requests, it is unknown which of them has changed rows.
     let has_effect = outcomes.len() == 1 && recording.has_changed_rows_for_request();
     let is_handled = |response: &&Response| {
         matches!(response.status, Ok(..300)) || (response.is_accepted() && has_effect)
@@ -156,8 +166,10 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     notes.map(Note::coverage).collect()
 }
 
-/// Explains why a finished search of a server shows nothing, if its requests did not reach the code
-/// that they are meant for. A wrong path or missing credentials have that effect.
+/// Returns a reason for the verdict `incomplete` if the HTTP requests never reached the code under
+/// test, so that the search proves nothing. That is the case if a request was rejected in every
+/// run, as with a wrong path or missing credentials, or if the server sent no statement for any
+/// request.
 pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> Option<Cutoff> {
     let outcomes = outcomes(recording);
     for by_status in outcomes.values().filter(|_| !may_fail) {

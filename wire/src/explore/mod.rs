@@ -1,14 +1,30 @@
 //! Explores unmodified programs that connect over the wire protocol.
 //!
 //! A deterministic program's next request depends only on the replies that it has received. It is
-//! therefore run once for each distinct history of replies, and not once for each interleaving.
+//! therefore run once for each distinct sequence of replies, and not once for each interleaving.
+//!
+//! These terms are used throughout:
+//!
+//! * An *input* is anything that a program reacts to: its start, a reply of the database, a
+//!   notification, a timer, an HTTP request, or the response of an HTTP service.
+//! * A *step* is everything that the program does between one input and the next. For example,
+//!   after the reply to `BEGIN`, it prints a line and sends a `SELECT`.
+//! * A *history* is a sequence of inputs from the start of the program, with the step after each.
+//! * A *run* is one execution of the program as an operating system process.
+//! * An *instance* is one of the concurrent copies of the program in the model, such as `worker-1`.
+//!   It follows recorded histories, and causes runs only to record new ones.
+//! * A *supervised* program runs under Rowlock's supervisor, which gives it virtual clocks and
+//!   seeded random numbers.
+//!
+//! The modules are:
 //!
 //! * `run` advances one run of the program from reply to reply.
 //! * `recording` stores the histories in a trie, which all instances of the program share.
-//! * `tokens` and `symbols` abstract from the UUIDs and timestamps that the program generates.
+//! * `tokens` and `symbols` replace the UUIDs and timestamps that the program generates by
+//!   placeholders.
 //! * `process` presents the recording to the explorer as an ordinary process.
 //! * `http` adds the requests and responses of a program that is an HTTP server.
-//! * `calls` adds its calls to HTTP services.
+//! * `calls` adds a program's calls to HTTP services.
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
 //! * `seeds` selects the seeds of a program that makes random choices.
@@ -58,11 +74,12 @@ pub use self::run::START_WORK;
 pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};
 
-/// The real time for which a program must be idle to count as sleeping. Runtimes pause for less.
+/// The real time for which a program must be idle to count as sleeping. Language runtimes make
+/// shorter pauses of their own, which must not count.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(10);
 
-/// When to stop following a program. Reaching a limit makes the verdict `incomplete`, unless a
-/// violation is found.
+/// The limits at which Rowlock stops running a program. Reaching a limit makes the verdict
+/// `incomplete`, unless a violation is found.
 #[derive(Clone, Debug)]
 pub struct ProgramLimits {
     /// How long one run may be idle in total without waiting for the database. A program may
@@ -70,7 +87,7 @@ pub struct ProgramLimits {
     pub timeout: Duration,
     /// How often in a row a run may repeat the same requests with the same replies.
     pub repeats: u32,
-    /// The time from which no program runs anymore, on the clock of [`limits::now`].
+    /// The time after which no program is started or continued, on the clock of [`limits::now`].
     pub deadline: Option<Instant>,
     /// Returns whether the user has asked to stop.
     pub is_interrupted: fn() -> bool,
@@ -104,38 +121,44 @@ impl ProgramLimits {
     }
 }
 
-/// The reason why a history is not followed any further.
+/// The reason why Rowlock cannot continue a run of a program. The search does not cover what the
+/// program would have done next.
 #[derive(Debug)]
 enum Stop {
     /// The program neither sends a request nor exits.
     Hangs,
-    /// It is an HTTP server that does not get beyond this state.
+    /// The program is an HTTP server that hangs in this state, for example without responding to a
+    /// request.
     ServerHangs(ServerState),
-    /// It has repeated a cycle of requests and replies this many times.
+    /// The program has repeated a cycle of requests and replies this many times.
     Repeats(usize),
-    /// It is an HTTP server that has slept and woken up this many times.
+    /// The program is an HTTP server that has slept and woken up this many times.
     Polls(usize),
-    /// It keeps sleeping and waking up, as a worker that polls does.
+    /// The program keeps sleeping and waking up, as a worker that polls does.
     NeverExits,
-    /// It has sent this many requests.
+    /// The program has sent this many requests in one run, which is the limit.
     TooLong(usize),
-    /// It was denied something, after which its behavior says nothing about its real one.
+    /// The supervisor has denied the program an operation, such as a connection to another service.
+    /// What the program does afterward is not what it would do in production.
     Denied(Denial),
-    /// It waits for a file lock, or holds one that would make another instance wait.
+    /// The program waits for a file lock, or holds one that would make another instance wait.
     FileLock,
-    /// A call to a service failed, as described.
+    /// A call to an HTTP service failed, as described.
     Service(String),
-    /// The service at this address responds differently to this `GET` after this other call.
+    /// An HTTP service has changed its response to a `GET` because of another call, so its
+    /// responses depend on the order of calls. The fields are the address of the service, the text
+    /// of the `GET`, and the text of the other call.
     StatefulService(String, String, String),
-    /// It sent a `CancelRequest`.
+    /// The program tried to cancel a statement, as with PostgreSQL's `CancelRequest`.
     Cancels,
-    /// It used a feature of the protocol that is not modeled, with this statement.
+    /// The program used a feature of the wire protocol that is not modeled, with this statement.
     Unsupported(Arc<str>, DbError),
-    /// Two runs with the same history behaved differently, as described.
+    /// Two runs that received the same inputs behaved differently. Each string describes what one
+    /// of them did.
     Differs(String, String),
-    /// Its command names nothing that can be executed, as described.
+    /// The program's command cannot be executed, as described.
     InvalidCommand(String),
-    /// It could not be started or observed for another reason.
+    /// The program could not be started or observed for another reason, as described.
     Failed(String),
     /// A limit of the whole exploration was reached.
     Limit(&'static str),
@@ -219,16 +242,17 @@ impl Stop {
 pub struct Client {
     /// The name of the process.
     pub name: String,
-    /// Its position among the groups of identical processes, which determines its seeds.
+    /// The index of the program among the process definitions of the case. The random seeds of its
+    /// instances are derived from it, so that different programs get different seeds.
     pub position: usize,
-    /// The number of instances for which [`Seeds`] are selected.
+    /// The number of concurrent instances of the program. [`Seeds`] selects random seeds for each.
     pub count: usize,
     /// How to start the program.
     pub program: Program,
     /// Whether an unsuccessful exit is an ordinary end of the process. Otherwise it violates the
     /// property `failed`, unless the program has lost a connection.
     pub may_fail: bool,
-    /// When to stop following the program.
+    /// The limits at which Rowlock stops running the program.
     pub limits: ProgramLimits,
     /// How to supervise the program, where that is possible.
     pub supervision: Supervision,
@@ -336,7 +360,9 @@ impl ExternalProgram for SharedRecording {
             .any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
         let mut responses = recording.steps().flat_map(|step| &step.behavior.responses);
-        // Without `may_fail`, a deliberate exit status can only have been an answer for `no race`.
+        // A program can exit with an error status on purpose. Without `may_fail`, such an exit can
+        // only have been accepted by the `no race` check, which compares it with the serial runs,
+        // so it needs no note.
         let has_failed = |step: &Step| {
             let answer = |exit: &Exit| Answer::of_exit(exit.status(), &step.behavior.output, &[]);
             let kind = step.behavior.exit.as_ref().map(|exit| answer(exit).kind);
@@ -378,7 +404,7 @@ impl ExternalProgram for SharedRecording {
     }
 }
 
-/// Explains the verdict on a program that never sent a statement.
+/// Returns the reason for the verdict `incomplete` on a program that never sent a statement.
 fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
     let behaviors = || recording.steps().map(|step| &step.behavior);
     if recording.stops_when_idle() {

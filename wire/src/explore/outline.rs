@@ -10,11 +10,13 @@ use rowlock_model::sql_text::shape;
 use super::recording::{NodeId, Step};
 use super::sql_of;
 
-/// The statements of one history of a program, with one text for each [`shape`].
+/// The distinct statements that a program sends in one run. Of statements with the same [`shape`],
+/// which differ only in details such as their values, one text is kept.
 pub type Outline = BTreeSet<Arc<str>>;
 
-/// Returns the outline of each history that is complete, or after which a server has responded.
-/// `nodes` holds the parent and the step of each node of a recording, with the parents first.
+/// Returns the set of statements that the program sends on each path through its recording. A path
+/// ends at a leaf, or at any node at which an HTTP server has responded. `nodes` has the parent and
+/// the step of each node of the recording, with parents before their children.
 pub(super) fn collect(
     nodes: &[(Option<NodeId>, Option<&Step>)],
     dialect: Dialect,

@@ -1,9 +1,10 @@
-//! Serves a program the replies that it has got in a counterexample, while the user debugs it.
+//! Serves a program the replies that it got in a counterexample, while the user debugs it.
 //!
-//! The program has no supervisor then, so it differs from the recorded run in harmless ways. It generates
-//! other timestamps and UUIDs, which replace the recorded ones in the replies. Its pool may choose other
-//! connections, and test them or prepare statements at other times. So a request is matched with a recorded
-//! one by its content, and only the replies to statements keep their recorded order.
+//! The program has no supervisor then, so it differs from the recorded run in harmless ways. It
+//! generates other timestamps and UUIDs, which replace the recorded ones in the replies. Its pool
+//! may choose other connections, and test them or prepare statements at other times. So a request
+//! is matched with a recorded one by its content, and only the replies to statements keep their
+//! recorded order.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
@@ -27,7 +28,9 @@ pub struct Transcript {
     greeting: Greeting,
     /// Its requests, in the order in which it sent them.
     exchanges: Vec<Exchange>,
-    /// Its inputs in the order in which it got them, without the replies that [need no order](is_routine).
+    /// The replies, notifications and idle signals that the process received, in order. Successful
+    /// replies to [pings and statement preparations](is_routine) are omitted, because those can be
+    /// given at any time.
     inputs: VecDeque<Input>,
 }
 
@@ -35,9 +38,10 @@ pub struct Transcript {
 struct Exchange {
     session: usize,
     request: ClientRequest,
-    /// `None` if the counterexample ends first.
+    /// The recorded reply, or `None` if the counterexample ends before the request is answered.
     reply: Option<ClientReply>,
-    /// The connection on which the debugged program has sent the request.
+    /// The connection on which the debugged program has sent the request, or `None` if it has not
+    /// sent it yet.
     sender: Option<ConnectionId>,
 }
 
@@ -45,35 +49,40 @@ struct Exchange {
 enum Input {
     /// The reply of the exchange with this index.
     Reply(usize),
-    /// The notifications in the report of this reply, on an idle session.
+    /// Notifications for the idle session with this number. They are in the `report` of the reply.
     Notification(usize, Box<ClientReply>),
     IdleSignal,
 }
 
-/// Something that the user is told while a program is served. The texts are statements.
+/// A progress message for a user who debugs a program while Rowlock replays the replies of a
+/// counterexample to it. Except in `Listening`, the strings are SQL statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Rowlock waits for the program, which this line for a shell starts.
+    /// Rowlock waits for the user to start the program with this shell command.
     Listening(String),
     /// The program has got the reply to this statement.
     Replied(String),
-    /// It has been told that it is idle.
+    /// Rowlock has sent the program the idle signal, which asks a worker to shut down.
     ToldIdle,
-    /// It has sent the first statement in place of the second, which differs only in its parameters.
+    /// The program has sent the first statement where the counterexample has the second. They
+    /// differ only in their parameters.
     OtherValues(String, String),
-    /// It sleeps instead of sending this statement, which the recording has next.
+    /// The program sleeps instead of sending this statement, which comes next in the
+    /// counterexample.
     Awaited(String),
     /// The counterexample ends before the reply to this statement.
     Unanswered(String),
-    /// It has sent the first statement, which the recording does not have. That has the second one next.
+    /// The program has sent the first statement, which is not in the counterexample. The second
+    /// statement was expected next.
     Departed(String, String),
-    /// It has closed its connections before it sent this statement.
+    /// The program has closed its connections before it sent this statement of the counterexample.
     EndedEarly(String),
-    /// It has got all its replies, and has closed its connections or waits for more.
+    /// The program has received all recorded replies, and has closed its connections or waits for
+    /// more.
     Ended,
 }
 
-/// The predicate of a sentence whose subject is the process.
+/// Formats the notice as the rest of a sentence that begins with the name of the process.
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -116,8 +125,9 @@ impl fmt::Display for Notice {
     }
 }
 
-/// Returns whether a request only prepares a statement or tests a connection. A pool sends those at times
-/// that depend on its clock.
+/// Returns whether a request only prepares a statement or tests a connection. A connection pool
+/// sends such requests at times that depend on its clock, so they need not come in the recorded
+/// order.
 fn is_routine(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Query(sql) => sql.trim().is_empty(),
@@ -128,7 +138,8 @@ fn is_routine(request: &ClientRequest) -> bool {
 }
 
 impl Exchange {
-    /// Returns the reply if it can be given at any time and any number of times.
+    /// Returns the recorded reply if the request only prepares a statement or tests a connection,
+    /// and has succeeded. Such a reply can be given at any time and any number of times.
     fn routine_reply(&self) -> Option<&ClientReply> {
         let reply = self.reply.as_ref()?;
         (is_routine(&self.request) && reply.response.error().is_none()).then_some(reply)
@@ -160,7 +171,8 @@ impl Transcript {
             .push_back(Input::Notification(session, Box::new(reply.clone())));
     }
 
-    /// Adds the reaction to the last input.
+    /// Adds what the process did after its last input: its new requests, and whether it received
+    /// the idle signal.
     pub(super) fn add_behavior(&mut self, behavior: &Behavior) {
         self.inputs
             .extend(behavior.is_told_idle.then_some(Input::IdleSignal));
@@ -174,8 +186,10 @@ impl Transcript {
         }
     }
 
-    /// Returns the exchange that a request stands for, if it has not been sent yet. `previous` is that of
-    /// the last request on its connection.
+    /// Returns the index of the recorded exchange that matches a `request` of the debugged program,
+    /// among those that have not been matched yet. `previous` is the exchange that matched the last
+    /// request on the same connection. The exchange that follows it in the recorded session is
+    /// preferred.
     fn find(&self, request: &ClientRequest, previous: Option<usize>) -> Option<usize> {
         let fits = |at: &usize| {
             let exchange = &self.exchanges[*at];
@@ -191,7 +205,8 @@ impl Transcript {
         }
         let candidates = (0..self.exchanges.len()).filter(fits);
         let candidates = candidates.filter(|at| self.exchanges[*at].routine_reply().is_none());
-        // A request that has failed or was never answered may also have had an ordinary reply.
+        // If a ping or a preparation has succeeded anywhere in the recording, return `None`, so
+        // that the caller uses that reply and not one that has failed or is missing.
         let has_stand_in = self.routine_reply(request).is_some();
         let has_other_values =
             |at: &usize| self.exchanges[*at].request.masked() != request.masked();
@@ -214,9 +229,12 @@ impl Transcript {
         })
     }
 
-    /// Serves one run of the program, which the user starts, until it has reached the end of the transcript
-    /// or departed from it, or until `must_stop` returns true. Returns false at once if the program is a forked
-    /// function or an HTTP server, which the user cannot start.
+    /// Waits for the user to start the program, and replays the recorded replies to it. Progress is
+    /// reported to `tell`. Stops when the program has reached the end of the transcript or has sent
+    /// a statement that is not in it, or when `must_stop` returns true.
+    ///
+    /// Returns false at once if the program is a forked function or an HTTP server, which the user
+    /// cannot start.
     ///
     /// # Errors
     /// Fails if a socket or a pipe cannot be used.
@@ -263,17 +281,19 @@ impl Transcript {
 /// One connection of the debugged program.
 struct Link {
     connection: Box<dyn ClientConnection>,
-    /// The exchange of its latest request that has one.
+    /// The index of the recorded exchange that a request on this connection has last matched.
     exchange: Option<usize>,
 }
 
 struct Playback<'a> {
-    /// Its inputs are those that the program has yet to get.
+    /// The recording that is being replayed. Inputs are removed from it as the program receives
+    /// them.
     transcript: Transcript,
     program: Debugged,
     tell: &'a mut dyn FnMut(Notice),
     links: BTreeMap<ConnectionId, Link>,
-    /// The connection that has last stood for each recorded session.
+    /// For each recorded session, the connection of the debugged program that has last sent one of
+    /// its requests.
     sessions: BTreeMap<usize, ConnectionId>,
     /// The timestamp or UUID that the program has sent in place of each recorded one.
     tokens: HashMap<Token, Token>,
@@ -292,7 +312,8 @@ impl Playback<'_> {
         Vec::from_iter(text.split_whitespace()).join(" ")
     }
 
-    /// Processes what the program has done, and sends all that is due. Returns whether that was anything.
+    /// Processes the program's new connections, bytes and disconnects, and sends it all replies and
+    /// notifications that are due. Returns whether any request was read or anything was sent.
     fn receive(&mut self, activities: Vec<Activity>) -> bool {
         let mut closed = Vec::new();
         for activity in activities {
@@ -321,7 +342,8 @@ impl Playback<'_> {
         has_acted
     }
 
-    /// Takes one request from each connection, and sends its output. Returns whether there was either.
+    /// Reads at most one request from each connection, and sends the connection's pending output to
+    /// the program. Returns whether there was any request or output.
     fn read_requests(&mut self) -> bool {
         let mut has_acted = false;
         for id in Vec::from_iter(self.links.keys().copied()) {
@@ -386,7 +408,9 @@ impl Playback<'_> {
         }
     }
 
-    /// Gives the program its next reply or notification, if it is ready for that. Returns whether it was.
+    /// Gives the program its next recorded reply or notification. Returns `false` if the program
+    /// has not yet sent the request that the reply answers, or if the next input is the idle signal
+    /// or there is none.
     fn send_next_input(&mut self) -> bool {
         match self.transcript.inputs.front().cloned() {
             Some(Input::Reply(at)) => {
@@ -412,7 +436,8 @@ impl Playback<'_> {
         true
     }
 
-    /// Returns whether the program sleeps, at a point at which that calls for a reaction.
+    /// Returns whether the program sleeps at a point at which Rowlock must react, by sending the
+    /// idle signal, telling the user which statement it expects, or ending the replay.
     fn is_asleep(&self) -> bool {
         let has_started = !self.links.is_empty() || !self.sessions.is_empty();
         match self.transcript.inputs.front() {

@@ -1,7 +1,8 @@
-//! The simulated process that acts out a recording.
+//! The simulated process that replays a program's recording in the explorer.
 //!
-//! It gives each symbol a value that depends on the process and on the simulated clock, sends the
-//! recorded requests with those values, and follows the recording along the replies.
+//! The recording has placeholders for the UUIDs and timestamps that the program generates. The
+//! process gives each a value that depends on the process and on the simulated clock, and sends the
+//! recorded requests with those values. Each reply selects the next node of the recording.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
 use super::{http, listens, waiting};
 
-/// The shortest wait for a reply after which a program may give up, in microseconds.
+/// The shortest wait for a reply, in microseconds, that may make a program time out.
 const SHORTEST_TIMEOUT: i64 = SECOND;
 
 /// The reason why a program failed, if it did.
@@ -42,7 +43,7 @@ impl ProcessResult for Ended {
 enum Arrival {
     Reply((usize, SimSession, Arc<ClientReply>)),
     Request(Arc<str>),
-    /// The waiting call at this position is made.
+    /// The explorer has scheduled the waiting HTTP call with this index.
     Call(usize),
     Notification((usize, Arc<ClientReply>)),
     Timer(waiting::Awakening),
@@ -61,7 +62,8 @@ pub(super) async fn act(
     let mut bindings = Bindings::default();
     let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
-    // Its output and the errors that it has got tell whether an exit is deliberate.
+    // The program's output and the database errors that it has received are used to distinguish a
+    // deliberate error exit from an unhandled error.
     let mut printed = String::new();
     let mut errors = Vec::new();
     let mut has_timed_out = false;
@@ -77,7 +79,8 @@ pub(super) async fn act(
         host.note_recorded_step(node);
         host.set_repeating(step.is_repeated);
         bind_symbols(&step, &mut bindings, host).await;
-        // Giving up after a timeout is like a crash, which is explored only on request.
+        // Any program can be made to fail by a long enough delay. Such a failure is like a crash,
+        // and is explored only if the user has set `may_fail`.
         if step.behavior.has_failed() && has_timed_out && !may_fail {
             recording.borrow_mut().has_timed_out = true;
             return waiting::cut_off(host).await;
@@ -102,7 +105,8 @@ pub(super) async fn act(
         if let Some(exit) = &step.behavior.exit {
             let stdout = bindings.instantiate(&step.behavior.stdout);
             host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
-            // The explorer looks for leaked locks before it closes these.
+            // The sessions stay open, so that the explorer can check them for leaked locks before
+            // it closes them.
             idle.into_values().for_each(SimSession::leave_open);
             return Ended(exit.failure().filter(|_| !may_fail));
         }
@@ -181,8 +185,9 @@ pub(super) async fn act(
     }
 }
 
-/// Passes an event to the monitors. It is a step of its own, because the program can be delayed or
-/// crash between a reply and the effect that it reports.
+/// Passes an event that the program has reported, such as `job 7 handled`, to the properties. The
+/// explorer schedules this as a separate step, because the program can be delayed or crash between
+/// a reply and the effect that it reports.
 pub(super) async fn report(host: &SimHost, line: Arc<str>) {
     host.perform_one(REPORT_STEP, &[ClientAction::Report(Arc::clone(&line))])
         .await;
@@ -218,8 +223,9 @@ fn rewritten(mut session: SimSession, rewriter: Option<&Arc<dyn Rewriter>>) -> S
     session
 }
 
-/// Reads the clock for a program that rounds to whole seconds. Such readings are usually equal, but
-/// a second can end between any two of them, so the explorer tries both.
+/// Reads the simulated clock for a program that rounds the time to whole seconds. Two such readings
+/// are usually equal, but a second can end between any two of them. The explorer therefore tries
+/// both the same second and the next one.
 async fn read_seconds(host: &SimHost) -> i64 {
     let options = ["the same second", "the next second"];
     let options = options.map(|option| ClientAction::Choose(option.into()));
@@ -229,7 +235,8 @@ async fn read_seconds(host: &SimHost) -> i64 {
     start_of_second(host.tick(1))
 }
 
-/// Chooses the values of the symbols that a step introduces.
+/// Chooses this process's values for the UUIDs and timestamps that the recorded program first sends
+/// in `step`, and adds them to `bindings`. Timestamps come from the simulated clock.
 async fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
     let mut new_readings = BTreeMap::new();
     for reading in &step.readings {
@@ -255,7 +262,8 @@ async fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
             Symbol::Uuid {
                 is_time_ordered: true,
             } => {
-                // The time orders the UUIDs of all processes. A report does not show it.
+                // The time makes the version 7 UUIDs of all processes ascend in the order of their
+                // creation. Reports replace it by its offset from the start.
                 let micros = host.tick(1) as u64;
                 uuid(7, ((micros / 1_000) << 16) | (micros % 1_000), 0)
             }

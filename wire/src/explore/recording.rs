@@ -1,12 +1,15 @@
-//! The recorded behavior of a program: a trie of its histories, in terms of symbols.
+//! The recorded behavior of a program, as a trie. Each edge is an input, such as a reply of the
+//! database, and each node has the program's reaction to it. The path to a node is a *history*. The
+//! UUIDs and timestamps that the program generates are stored as placeholders (see `symbols`).
 //!
-//! The program runs only to add a node, and always as a pair of runs that receive the same replies.
-//! Comparing them finds generated values and nondeterminism. To branch off an earlier node, a new
-//! pair is started and fed the recorded replies.
+//! The program runs only to add a node, and always as a *pair* of runs that receive the same
+//! inputs. Comparing the two reveals generated values and nondeterminism. To branch off an earlier
+//! node, a new pair is started and given the recorded inputs up to that node.
 //!
-//! The runs of a supervised pair have different seeds and slightly different clocks. Where they
-//! differ in more than symbols can express, the trie branches by instance; see [`Sharing`]. Where
-//! the program reads a clock or has a timer, it branches by the time.
+//! The runs of a supervised pair have different random seeds and slightly different clocks. If they
+//! differ in more than UUIDs and timestamps, as when the program picks a row at random, each
+//! instance of the program gets a branch of its own; see [`Sharing`]. Where the program reads a
+//! clock or has a timer, the trie has a branch for each time at which the input arrives.
 
 mod alignment;
 mod branches;
@@ -49,21 +52,27 @@ use super::virtual_clock::{LEADS, VirtualClock};
 use super::{ProgramLimits, Stop, http};
 use crate::Greeting;
 
-/// The number of pairs that are kept alive in case the search continues from their node.
+/// The number of pairs of runs that are kept waiting for their next input. If the search continues
+/// from the node of such a pair, the program need not be restarted.
 const SUSPENDED_MAX: usize = 8;
 
-/// The number of requests after which a history is cut off.
+/// The number of inputs, most of which are replies to requests, after which a run is assumed to be
+/// endless and is not continued.
 const REQUESTS_MAX: usize = 1_000;
 
 /// The number of times that a program wakes up in one history before it is taken never to exit.
 pub(super) const WAKEUPS_MAX: u32 = 100;
 
-/// The number of timers without an effect from which a history counts as long, if the program has not
-/// exited in any. Each costs as much as a request, and some workers have dozens between two polls.
+/// The number of expired timers without a visible effect after which a run counts as long, if no
+/// run of the program has exited yet. In a long run, fewer wake-ups suffice to conclude that the
+/// program never exits. Each timer takes as long to process as a request, and some workers have
+/// dozens between two polls.
 const SILENT_TIMERS_MAX: u32 = 200;
 
-/// How many times longer a loop may go on once time has passed. The program may then be catching up on
-/// missed polls, and `select!` picks the idle signal instead of the next tick only half of the time.
+/// The factor by which the limit on repetitions of a loop is raised once simulated time has passed
+/// in a run. A worker may then be repeating its poll for each timer tick that it has missed. It can
+/// take several rounds to notice the idle signal, because Tokio's `select!` chooses at random
+/// between that signal and the next tick.
 const CATCH_UP_FACTOR: usize = 4;
 
 /// The node before the start of the program. Its step is empty.
@@ -75,32 +84,33 @@ pub(super) type NodeId = usize;
 /// Something that a program reacts to.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Input {
-    /// Its start.
+    /// The start of the program.
     Start,
-    /// The passing of time until it acts.
+    /// The passing of time until one of the program's timers makes it do something.
     Timer,
-    /// The notifications in the report of this reply, on an idle session.
+    /// Notifications for the idle session with this number. They are in the `report` of the reply.
     Notification(usize, ClientReply),
     /// A reply to the outstanding request of a session.
     Reply(usize, ClientReply),
     /// The arrival of the HTTP request with this title.
     Request(Arc<str>),
-    /// The response to the call with this number.
+    /// The response of an HTTP service to the call with this number.
     Response(usize, Arc<Exchange>),
 }
 
-/// The program's behavior after one history.
+/// The recorded reaction of a program to one input, such as a reply of the database.
 #[derive(Debug)]
 pub(super) struct Step {
     /// The behavior, with placeholders for generated values.
     pub(super) behavior: Behavior,
-    /// The symbols that the requests introduce.
+    /// The generated UUIDs and timestamps that the program sends for the first time in this step.
     pub(super) symbols: Vec<Symbol>,
-    /// The clock readings that the requests introduce, in the order of time.
+    /// The new clock readings from which those timestamps are computed, oldest first.
     pub(super) readings: Vec<Reading>,
     /// How often the program has woken up from a sleep, up to and including this step.
     pub(super) wakeups: u32,
-    /// Whether an earlier step of the history has the same [content](Recording::content).
+    /// Whether the program has slept, and an earlier step of the same run had the same input and
+    /// the same reaction, as in a polling loop. See [`Recording::content`].
     pub(super) is_repeated: bool,
     content: u64,
 }
@@ -122,7 +132,8 @@ impl Step {
         effects::hash_of(effects::effects(&self.behavior, false))
     }
 
-    /// Returns whether the program at most closes connections.
+    /// Returns whether the program does nothing observable in this step, except perhaps to close
+    /// connections.
     pub(super) fn is_silent(&self) -> bool {
         effects::effects(&self.behavior, false).is_empty()
     }
@@ -140,21 +151,30 @@ impl Step {
 /// A reading of the clock by the program.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
-    /// The number by which symbols refer to it.
+    /// The index of the reading among those of the run, by which a `Symbol::Timestamp` refers to
+    /// it.
     pub(super) number: usize,
     /// Whether the program rounded it to whole seconds.
     pub(super) is_in_seconds: bool,
 }
 
-/// Which instances a history applies to, from the most to the least general.
+/// Which instances of a program a recorded history applies to, from the most to the least general.
+///
+/// Each history is recorded with two runs, which must agree apart from generated UUIDs and
+/// timestamps. If they do not, they are repeated with the next variant, which makes their seeds or
+/// clocks equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Sharing {
-    /// All of them.
+    /// The history applies to all instances. The two runs that recorded it had different random
+    /// seeds and clocks, and still agreed.
     #[default]
     All,
-    /// The instance that has the seed with this number, as both runs of the pair do.
+    /// The history applies only to the instance whose random seed has this number. Both runs that
+    /// recorded it had that seed, but different clocks.
     Seeded(u64),
-    /// Likewise, and both runs have the same clock, so the times that they send are constants.
+    /// The history applies only to the instance whose random seed has this number, and both runs
+    /// that recorded it had that seed and the same clock. The times that the program sends are then
+    /// recorded as constants. This is needed if it sends the time as a number, for example.
     Concrete(u64),
 }
 
@@ -165,68 +185,88 @@ impl Sharing {
     }
 }
 
-/// An input, with the time and the number of the seed if the step depends on them.
+/// The key of a child node in the trie: the input, then the time of the input if the program's
+/// reaction depends on the time, then the number of the random seed if the reaction depends on
+/// that.
 type Edge = (Input, Option<i64>, Option<u64>);
 
 #[derive(Default)]
 struct Node {
     parent: Option<(NodeId, Input)>,
-    /// `None` if the history is not followed any further.
+    /// The program's reaction to the input. `None` if the program could not be run that far, for
+    /// example because it hung.
     step: Option<Rc<Step>>,
     children: HashMap<Edge, NodeId>,
-    /// The inputs after which the step depends on the time.
+    /// The inputs to which the program's reaction depends on the time, so that each time needs its
+    /// own child.
     timed: HashSet<Input>,
-    /// Those after which it depends on the instance, each with the `companion` that showed this.
+    /// The inputs to which the program's reaction depends on its random seed, so that each instance
+    /// needs its own child. The value is the number of the seed whose run differed from the run
+    /// with seed 1.
     split: HashMap<Input, u64>,
-    /// The number of the seed of the second run, if the node is shared.
+    /// The number of the random seed of the second of the two runs that recorded this node, if the
+    /// node applies to all instances. The first run has seed 1.
     companion: u64,
-    /// The time that the program is given with the input. If the step does not depend on it, that is
-    /// the time of the step before.
+    /// The simulated time at which the program is given the input, in microseconds since 1970. If
+    /// its reaction does not depend on the time, this is the time at which the previous step ended.
     time: i64,
     depends_on_time: bool,
     sharing: Sharing,
-    /// See [`signature`].
+    /// A hash of the input and the reaction, which is used to detect endless loops. See
+    /// [`signature`].
     signature: u64,
 }
 
-/// All known histories of one program.
+/// Everything that is known about the behavior of one program: a trie of the sequences of inputs
+/// that it has been given, with its reaction to each.
 pub(super) struct Recording {
     pub(super) name: String,
     program: Program,
     greeting: Greeting,
     pub(super) limits: ProgramLimits,
     pub(super) exchanges: Exchanges,
-    /// The fix that the current search tries. The histories do not depend on it.
+    /// Rewrites the program's statements while a candidate fix is being tried. This happens on the
+    /// way to the server, so the recording has the original statements and stays valid.
     pub(super) rewriter: Option<Arc<dyn Rewriter>>,
     nodes: Vec<Node>,
-    /// The pairs that wait for a reply, oldest first.
+    /// The pairs of runs that are kept alive and wait for their next input, each with the node that
+    /// it has reached, oldest first.
     suspended: VecDeque<(NodeId, [Run; 2])>,
     /// The number of times that the program was started for the search.
     pub(super) runs: u64,
-    /// The number of its further starts, which add no history.
+    /// The number of times that the program was started for other purposes, such as collecting call
+    /// stacks. Those runs add nothing to the recording.
     pub(super) runs_apart: Cell<u64>,
-    /// The number of runs from which no new pair is started, and how often that has been refused.
+    /// The limit on the total number of starts of the program. Once it is reached, no further runs
+    /// are started to extend the recording.
     pub(super) runs_max: u64,
+    /// How often the recording could not be extended because of `runs_max`.
     pub(super) refusals: u64,
-    /// Whether a history was cut off because the program gave up on a statement that took long.
+    /// Whether some run was not continued because the program failed or canceled its statement
+    /// after a slow reply.
     pub(super) has_timed_out: bool,
-    /// The first reason why a history was not followed.
+    /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
     pub(super) cutoff: Option<Cutoff>,
     /// What is wrong with the command, if that is the cause of the cutoff.
     pub(super) command_error: Option<String>,
-    /// Whether that cause is that two runs with the same history behaved differently.
+    /// Whether the cause of `cutoff` is that two runs with the same inputs behaved differently.
     pub(super) is_nondeterministic: bool,
-    /// Whether that cause is that the program kept sending requests in some history.
+    /// Whether the cause of `cutoff` is that the program kept sending requests in some run.
     pub(super) has_endless_history: bool,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
     pub(super) time: TimeFindings,
     pub(super) seeds: ProgramSeeds,
-    /// The number of the seed of the second run of the latest shared pair.
+    /// The number of the random seed that the second run has in the latest pair of runs, if that
+    /// pair records for all instances. The first run has seed 1.
     companion: u64,
-    /// Whether the seed of an instance has contradicted a history that all instances share.
+    /// Whether a step that was recorded for all instances has turned out to differ with the random
+    /// seed of one of them. The search must then be repeated with separate histories for each
+    /// instance.
     pub(super) is_sharing_refuted: Cell<bool>,
-    /// The server in the initial state of the search, if the program stops when it is idle.
+    /// A copy of the simulated server in the initial state of the search, if the program shuts down
+    /// on the idle signal. It answers new statements when Rowlock checks whether the program has
+    /// stopped too early.
     pub(super) server: Option<BoxedEngine>,
 }
 
@@ -275,7 +315,8 @@ impl Recording {
         self.runs + self.runs_apart.get()
     }
 
-    /// Returns the step of a node, or `None` if its history was cut off.
+    /// Returns the program's recorded reaction at a node, or `None` if the program could not be run
+    /// that far.
     pub(super) fn step(&self, node: NodeId) -> Option<Rc<Step>> {
         self.nodes[node].step.clone()
     }
@@ -285,7 +326,7 @@ impl Recording {
         self.nodes.iter().filter_map(|node| node.step.as_deref())
     }
 
-    /// Returns the outlines of the program's histories.
+    /// Returns the distinct sets of statements that the program sends in its recorded runs.
     pub(super) fn outlines(&self) -> BTreeSet<Outline> {
         let nodes = self.nodes.iter();
         let nodes = nodes.map(|node| (node.parent.as_ref().map(|p| p.0), node.step.as_deref()));
@@ -316,7 +357,7 @@ impl Recording {
         rowlock_program::is_supervision_available()
     }
 
-    /// Returns whether some history has this kind of sharing.
+    /// Returns whether the `Sharing` of any node satisfies `is_wanted`.
     pub(super) fn has_sharing(&self, is_wanted: fn(Sharing) -> bool) -> bool {
         self.nodes.iter().any(|node| is_wanted(node.sharing))
     }
@@ -326,9 +367,12 @@ impl Recording {
         self.nodes[node].depends_on_time
     }
 
-    /// Returns the node that follows an input at `time`, running the program if it is new.
-    /// `instance` is given the name of the program and returns the number of the instance's seed. It
-    /// is called only if the node depends on that. Returns `None` if the limit on runs is in the way.
+    /// Returns the node that follows `node` when the program gets `input` at `time`. If there is
+    /// none yet, runs the program to record it. Returns `None` if that would need a new run
+    /// although `runs_max` has been reached.
+    ///
+    /// `instance` is given the name of the program and returns the number of the calling instance's
+    /// random seed. It is called only if the program's reaction depends on the seed.
     pub(super) fn child(
         &mut self,
         node: NodeId,
@@ -339,7 +383,8 @@ impl Recording {
         let parent = &self.nodes[node];
         let is_timed = parent.timed.contains(&input);
         let mut edge = (input, is_timed.then_some(time), None);
-        // A step that the instances share stays shared if they differ at another time.
+        // If a child for all instances exists at this time, use it, even if the instances have
+        // reacted differently to the same input at another time.
         let is_split = parent.split.contains_key(&edge.0) && !parent.children.contains_key(&edge);
         let has_chosen = node == ROOT && self.seeds.most_options().is_some();
         let owner = (is_split || has_chosen).then(|| instance(&self.name));
@@ -366,7 +411,9 @@ impl Recording {
             };
         };
         let id = self.nodes.len();
-        // A client's timeout is a fault, and not a reason to doubt the rest of the search.
+        // If the program cancels a statement after time has passed, its own timeout has fired. That
+        // is the result of an injected delay, so it only adds a note, and does not make the search
+        // incomplete.
         let is_timeout = matches!(recorded, Err(Stop::Cancels))
             && self.has_virtual_time()
             && (input == Input::Timer || time > time_before);
@@ -399,7 +446,8 @@ impl Recording {
         Some(id)
     }
 
-    /// Returns the position of the pair that can continue from a node at `time`, if there is one.
+    /// Returns the index in `suspended` of a pair of runs that waits at `node`, was started with
+    /// the same `sharing`, and whose clocks have not passed `time`.
     fn suspended_at(&self, node: NodeId, time: i64, sharing: Sharing) -> Option<usize> {
         let is_same = sharing == self.nodes[node].sharing;
         let is_usable = |(at, pair): &(NodeId, [Run; 2])| *at == node && pair[0].is_not_after(time);
@@ -409,7 +457,9 @@ impl Recording {
             .filter(|_| is_same)
     }
 
-    /// Completes the step of the next node, and keeps its pair for the node's first child.
+    /// Turns the result of running the program into the step of a new child of `parent`. Keeps the
+    /// pair of runs alive, so that it can record the next step without a restart. If the runs have
+    /// failed, records the reason and returns `None`.
     fn accept(
         &mut self,
         parent: NodeId,
@@ -465,7 +515,8 @@ impl Recording {
         }
     }
 
-    /// Returns the clock and the seed for one run of a pair, if the program can be given them.
+    /// Returns the virtual clock and the random seed for the first (`side` 0) or second (`side` 1)
+    /// run of a pair, or `None` if programs cannot be supervised on this system.
     fn virtuality(&self, side: usize, time: i64, sharing: Sharing) -> Option<(VirtualClock, u64)> {
         let (number, lead) = match sharing {
             Sharing::All => ([1, self.companion][side], LEADS[side]),
@@ -477,7 +528,8 @@ impl Recording {
             .then_some((clock, self.seeds.nth(number)))
     }
 
-    /// Starts one run of a pair.
+    /// Starts the first (`side` 0) or second (`side` 1) of the two runs that record a history
+    /// together.
     fn start(&self, side: usize, time: i64, sharing: Sharing) -> Result<Run, Stop> {
         Run::start(
             &self.program,
@@ -488,7 +540,9 @@ impl Recording {
         )
     }
 
-    /// Starts a run for the history `path` that adds nothing to the recording, `delay` microseconds late.
+    /// Starts an extra run of `program` in which the caller can repeat the recorded history `path`.
+    /// It has the same seed as the recorded run, and its clock is `delay` microseconds later. The
+    /// run adds nothing to the recording.
     fn start_apart(&self, program: &Program, path: &[NodeId], delay: i64) -> Option<Run> {
         let first = &self.nodes[*path.first()?];
         let last = &self.nodes[*path.last()?];
@@ -505,7 +559,8 @@ impl Recording {
         .ok()
     }
 
-    /// Runs a pair for the step that follows `node`.
+    /// Brings two runs of the program to `node`, gives both `input` at `time`, and returns their
+    /// combined reaction and the runs.
     fn record(
         &mut self,
         node: NodeId,
@@ -524,8 +579,8 @@ impl Recording {
         self.check_progress(path)?;
         let position = self.suspended_at(node, time, sharing);
         let suspended = position.and_then(|at| self.suspended.remove(at));
-        // A pair whose timeout expired while it was suspended is replaced. That depends on the
-        // speed of the machine, so it is left out of the count.
+        // If a real timeout has expired in a suspended run, the pair is replaced. Whether that
+        // happens depends on the speed of the machine, so the new runs are not counted.
         self.runs += if suspended.is_none() { 2 } else { 0 };
         let usable = suspended
             .and_then(|(_, mut pair)| (!pair.iter_mut().any(Run::has_moved_on)).then_some(pair));
@@ -553,7 +608,9 @@ impl Recording {
         step.expect("a history that was cut off has no children")
     }
 
-    /// Fails if the history appears to be endless.
+    /// Fails if the run along `path` appears to be endless: the program has woken up too often,
+    /// sent too many requests, slept for too long, or keeps repeating a cycle of requests and
+    /// replies.
     fn check_progress(&self, path: &[NodeId]) -> Result<(), Stop> {
         let steps = || path.iter().map(|node| self.recorded(*node));
         let wakeups = steps().next_back().map_or(0, |step| step.wakeups);
@@ -592,7 +649,9 @@ impl Recording {
     }
 }
 
-/// Hashes the last reply of a history and the requests that follow it, without their tokens.
+/// Hashes an input and the requests that the program sends in reaction, ignoring UUIDs and
+/// timestamps. A repeating sequence of these hashes indicates an endless loop. Inputs that show
+/// progress include the unique `node` in the hash, so that they never repeat.
 fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
     let mut hasher = DefaultHasher::new();
     match input {
@@ -613,8 +672,9 @@ fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
     hasher.finish()
 }
 
-/// Returns whether two behaviors are equal apart from their tokens, bodies and output. Those depend
-/// only on the history, or else are masked, so they never make the recording branch.
+/// Returns whether two reactions of a program are equal, apart from UUIDs, timestamps, the bodies
+/// of HTTP responses and printed output. Those are recorded as placeholders or masked, so a
+/// difference in them needs no separate branch of the recording.
 fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
         let requests = behavior
@@ -636,7 +696,8 @@ fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
             behavior.arrivals.clone(),
         )
     };
-    // A runtime's own timers can shift a sleep to the next point of the grid.
+    // The internal timers of a language runtime can shift the end of a sleep by one unit of the
+    // program's clock, which is 10 ms.
     let is_close = |a: i64, b: i64| a.abs_diff(b) <= 10_000;
     form(a) == form(b)
         && match (a.waking, b.waking) {
@@ -645,7 +706,9 @@ fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
         }
 }
 
-/// Replaces the tokens in which two values of the same form differ by placeholders.
+/// Returns `first` with placeholders for the UUIDs and timestamps in which it differs from
+/// `second`. The two must be equal otherwise. Returns `None` if a difference is neither a new UUID
+/// nor a reading of the clock.
 fn unify_all<T: Tokens>(sides: &mut [Side<'_>; 2], first: &T, second: &T) -> Option<T> {
     let tokens = first.tokens().into_iter().zip(second.tokens());
     let unified: Option<Vec<_>> = tokens.map(|(a, b)| unify(sides, [a, b])).collect();
@@ -653,7 +716,9 @@ fn unify_all<T: Tokens>(sides: &mut [Side<'_>; 2], first: &T, second: &T) -> Opt
     Some(first.map_tokens(&mut |token| unified.next().unwrap_or(token)))
 }
 
-/// Combines the behaviors of a pair into a step.
+/// Combines the reactions of two runs to the same input into one step, with placeholders for
+/// generated UUIDs and timestamps. Fails with `Stop::Differs` if the runs differ in any other way
+/// that matters.
 fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, Stop> {
     let differs = || Stop::Differs(describe(&first), describe(&second));
     if !have_same_form(&first, &second) {
@@ -703,7 +768,8 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     })
 }
 
-/// Returns the tokens of a behavior in the order in which they become symbols.
+/// Returns the UUIDs and timestamps in a behavior's requests, events and calls, in the order in
+/// which `compare` assigns placeholders to them.
 fn tokens_of(behavior: &Behavior) -> Vec<Token> {
     behavior
         .requests
@@ -714,7 +780,8 @@ fn tokens_of(behavior: &Behavior) -> Vec<Token> {
         .collect()
 }
 
-/// Checks that a repeated run behaved as recorded, and binds the symbols of the step.
+/// Checks that the `actual` reaction of a repeated run matches the recorded `step`, and stores the
+/// run's own UUIDs and timestamps as the values of the step's placeholders.
 fn check_repetition(run: &mut Run, actual: &Behavior, step: &Step) -> Result<(), Stop> {
     let mut upcoming = step.symbols.iter().copied();
     let mut pairs = tokens_of(actual).into_iter().zip(tokens_of(&step.behavior));

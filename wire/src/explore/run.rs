@@ -39,13 +39,17 @@ use crate::{ClientConnection, Demand, Greeting};
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
 
-/// The first pause for a program whose supervisor announces when it begins to wait.
+/// The first pause between checks for idleness, if the supervisor reports when the program begins
+/// to wait. That report ends the pause early, so it can be longer than the usual first pause.
 const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
 
-/// How much longer than its timeout a program may compute, for example to start on a busy machine.
+/// The multiple of its timeout for which a program may compute without a request, for example to
+/// start on a busy machine.
 const BUSY_FACTOR: u32 = 6;
 
-/// The time that the start of a program takes on the clock of the tests. See [`count_work`].
+/// The nominal duration of starting a program. Rowlock's own tests measure time limits with a clock
+/// that counts work instead of real time, and each start advances it by this much. See
+/// [`count_work`].
 pub const START_WORK: Duration = Duration::from_millis(20);
 
 /// How long a program may wait for a file lock, which a process outside the check may hold briefly.
@@ -59,7 +63,7 @@ pub(super) struct Behavior {
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
     pub(super) requests: Vec<(usize, ClientRequest)>,
-    /// The call stacks of those requests by session, if the program has a stack logger.
+    /// The call stack of each of `requests` with its session, if the program logs call stacks.
     pub(super) stacks: Vec<(usize, CallStack)>,
     /// The new calls to HTTP services.
     pub(super) calls: Vec<RecordedCall>,
@@ -75,27 +79,34 @@ pub(super) struct Behavior {
     pub(super) has_received_request: bool,
     /// Whether the program is an HTTP server that waits for a request and has none in progress.
     pub(super) is_between_requests: bool,
-    /// Whether it is a server that is stopped although a timer has more work for it.
+    /// Whether the program is an HTTP server that is stopped after its last response, although one
+    /// of its timers would make it do more work.
     pub(super) drops_work: bool,
-    /// Whether it was told that it is idle, as it had asked. The rest includes its reaction to that.
+    /// Whether the program has received the idle signal, which asks a worker to shut down. The
+    /// other fields include its reaction to the signal.
     pub(super) is_told_idle: bool,
-    /// Whether it counts as idle because it only [catches up](backlog) on missed polls.
+    /// Whether the program counts as idle without sleeping, because it only repeats its poll to
+    /// [catch up](backlog) on timer ticks that it has missed.
     pub(super) is_catching_up: bool,
-    /// What it printed to either stream, for reports.
+    /// What the program has printed to standard output and standard error in this step, for
+    /// reports.
     pub(super) output: String,
-    /// Everything that it has printed to standard output since its start, if it has exited. Only then
-    /// is the text independent of its buffers, and are all its symbols known.
+    /// Everything that the program has printed to standard output since its start, if it has
+    /// exited, and otherwise empty. Before the exit, the text would depend on buffering, and could
+    /// contain generated values that have no placeholder yet.
     pub(super) stdout: Arc<str>,
-    /// The lines that the program reported.
+    /// The events that the program has reported to Rowlock, such as `job 7 handled`.
     pub(super) events: Vec<Arc<str>>,
     pub(super) waking: Waking,
-    /// The number of timers without an effect that expired during the sleep.
+    /// The number of timers that expired without any visible effect during the sleep before this
+    /// step.
     pub(super) silent_timers: u32,
     /// Whether it read its virtual wall clock.
     pub(super) has_read_clock: bool,
     /// Whether it read its virtual monotonic clock.
     pub(super) has_read_monotonic_clock: bool,
-    /// The time until its first timer, in microseconds. That timer may have no effect.
+    /// The time until the program's next timer is due, in microseconds. That timer may turn out to
+    /// have no visible effect.
     pub(super) next_timer: Option<i64>,
     /// How long the program was idle without waiting for the database.
     pub(super) slept: Duration,
@@ -152,16 +163,18 @@ struct Link {
     is_ending: bool,
 }
 
-/// The reaction of a run once its program has no request outstanding and would sleep.
+/// What Rowlock does once a program has no request outstanding and would sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenIdle {
-    /// It tells the program, if that has asked. This belongs to the step that has left the program idle,
-    /// so it takes no time, and no pause can come between the two. It also tells a program that
-    /// only [catches up](backlog) on missed polls.
+    /// Sends the idle signal, which asks a worker to shut down, if the program waits for it. That
+    /// is part of the step that has left the program idle, so it takes no simulated time, and no
+    /// pause can come before it. A program that only repeats its poll to [catch up](backlog) on
+    /// missed timer ticks gets the signal too.
     Tell,
-    /// It lets the program sleep.
+    /// Sends no idle signal, and lets the program sleep.
     Sleep,
-    /// It ends the step, even if the program has nothing to wait for but being told.
+    /// Sends no idle signal, and ends the step at once, even if the program has no timer and waits
+    /// only for that signal.
     Return,
 }
 
@@ -170,15 +183,18 @@ pub(super) struct Run {
     instance: Instance,
     greeting: Greeting,
     denials: Denials,
-    /// The number of attempts that had been denied when the program was last idle.
+    /// The number of operations, such as network connections, that the supervisor had denied when
+    /// the program was last idle.
     known_denials: usize,
-    /// Whether its supervisor announced the wait in which it last became idle.
+    /// Whether the supervisor has reported that the program began to wait, the last time that it
+    /// became idle.
     is_announced: bool,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
     /// The calls that have not been reported in a [`Behavior`] yet.
     new_calls: Vec<(ConnectionId, Call)>,
-    /// The other calls by number, until they get their responses.
+    /// The calls that have been reported, by number. An entry becomes `None` when the call gets its
+    /// response.
     calls: Vec<Option<(ConnectionId, RecordedCall)>>,
     closed: Vec<usize>,
     responses: Vec<Response>,
@@ -190,7 +206,7 @@ pub(super) struct Run {
     /// The generated savepoint and cursor names seen so far.
     names: Vec<String>,
     events: Vec<Arc<str>>,
-    /// Whether it has sent `LISTEN`.
+    /// Whether the program has sent `LISTEN`.
     listens: bool,
     /// `None` if the program has the real clocks.
     pub(super) clock: Option<VirtualClock>,
@@ -225,12 +241,14 @@ impl Run {
         supervision: Supervision,
         denials: Denials,
     ) -> Result<Run, Stop> {
-        // A run stands for its program in many schedules, so it can share its files with no other.
+        // One recorded run is reused for many schedules, so it gets private copies of the files
+        // that it changes.
         let files = Files::default();
         Run::start_in(&files, program, greeting, virtuality, supervision, denials)
     }
 
-    /// Like [`start`](Self::start), in this view of the files.
+    /// Like [`start`](Self::start), but `files` decides whether the program changes the real files
+    /// or private copies.
     pub(super) fn start_in(
         files: &Files,
         program: &Program,
@@ -325,7 +343,9 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
-    /// Returns how long the program hung or slept in real time on the way.
+    /// Lets the program run until it is idle, and returns the real time for which it hung or slept
+    /// in between. Also fails if the program was denied an essential operation, or waits for the
+    /// database while it holds a file lock.
     fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
         let slept = self.follow_until_idle(limits);
         self.denials.record(&self.instance);
@@ -333,7 +353,9 @@ impl Run {
         let denials = self.instance.denials();
         let known = std::mem::replace(&mut self.known_denials, denials.len());
         let fatal = denials.into_iter().enumerate().find(|(at, denial)| {
-            // A lookup during the start, such as for telemetry, rarely belongs to the work.
+            // A denied DNS lookup ends the run only if the program has failed, or has looked up
+            // another host after its first statement. A lookup at startup is usually for telemetry
+            // or the like.
             let needs_name = (denial.is_lookup() && has_failed)
                 || (denial.is_foreign_lookup() && self.sessions > 0);
             denial.ends_run() || (needs_name && *at >= known)
@@ -418,14 +440,16 @@ impl Run {
         Ok(slept)
     }
 
-    /// Returns whether the program is to be told that it is idle without waiting for it to sleep.
+    /// Returns whether the program should get the idle signal although it does not sleep, because
+    /// it only repeats its poll to make up for missed timer ticks.
     fn is_catching_up(&self, limits: &ProgramLimits) -> bool {
         let is_behind =
             |clock: &VirtualClock| self.backlog.is_catching_up(clock.start, limits.repeats);
         self.when_idle == WhenIdle::Tell && self.clock.as_ref().is_some_and(is_behind)
     }
 
-    /// Returns whether the program is about to make up for another poll that it has missed.
+    /// Returns whether the program's outstanding statements only repeat a poll that finds no rows,
+    /// to make up for a missed timer tick.
     pub(super) fn is_between_missed_polls(&self) -> bool {
         self.backlog.is_between_polls()
     }
@@ -503,8 +527,9 @@ impl Run {
         has_activity
     }
 
-    /// Processes buffered messages, up to the first connection on which the program must be told
-    /// something. Returns whether there was one.
+    /// Processes the buffered messages of each connection, and stops after the first connection
+    /// that sends bytes to the program or closes. Returns whether one did. The caller lets the
+    /// program react before it continues, so that the order of events is deterministic.
     fn answer_one(&mut self) -> Result<bool, Stop> {
         for (&id, link) in &mut self.links {
             let mut ends = link.is_ending;

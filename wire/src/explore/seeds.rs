@@ -1,9 +1,10 @@
-//! Selects the seeds of the instances of programs.
+//! Selects the random seeds of the instances of programs.
 //!
-//! The first search gives each instance one seed. If that shows a program to depend on its seed, a
-//! few more runs tell whether it only generates tokens, or makes small choices such as which row to
-//! take. In the latter case the search is repeated, and each instance begins by choosing a seed.
-//! No two instances have the same one, because their tokens would then be equal.
+//! The first search gives each instance one seed. If a program turns out to depend on its seed, a
+//! few more runs show whether it only generates unique tokens, or makes *small choices* among a few
+//! alternatives, such as which row to take. In the latter case the search is repeated, and each
+//! instance begins by choosing one of several seeds. No two instances have the same seed, because
+//! their tokens would then be equal.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -24,20 +25,24 @@ use super::{Outline, ProgramLimits, SharedRecording, Transcript};
 /// this number to the power of the number of instances.
 const OPTIONS_MAX: usize = 3;
 
-/// The least and the greatest number of seeds that are compared once a small choice is known. Two of
-/// 24 seeds pick the same of 100 rows with a probability of 95%.
+/// The least and the greatest number of seeds that are compared once a program is known to choose
+/// at random among a few alternatives. The aim is to find two seeds with the same choice. Among 24
+/// seeds, two pick the same one of 100 rows with a probability of 95%.
 const SAMPLES: (usize, usize) = (6, 24);
 
-/// The seeds of one program in one search, by their numbers. See [`seed::nth`].
+/// The random seeds of one program in one search. Seeds are referred to by small numbers, which
+/// [`seed::nth`] turns into the actual seeds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProgramSeeds {
     check_seed: u64,
     position: usize,
     /// The number of instances.
     pub(super) count: usize,
-    /// Whether the search is repeated if some seed contradicts a history that the instances share.
+    /// Whether the caller can repeat the search. That is needed if a step that was recorded for all
+    /// instances turns out to depend on the seed.
     pub(super) may_repeat: bool,
-    /// The numbers among which each instance chooses. Empty if there is no choice.
+    /// For each instance, the numbers of the seeds among which the explorer chooses. Empty if each
+    /// instance simply has the seed with its own number.
     options: Vec<Vec<u64>>,
 }
 
@@ -46,7 +51,8 @@ impl ProgramSeeds {
         seed::nth(self.check_seed, self.position, number)
     }
 
-    /// Returns the largest number of seeds among which an instance chooses, if they choose.
+    /// Returns the largest number of seeds among which the explorer chooses for any instance, or
+    /// `None` if the seeds are fixed.
     pub(super) fn most_options(&self) -> Option<usize> {
         self.options.iter().map(Vec::len).max()
     }
@@ -59,7 +65,7 @@ pub struct Seeds {
     may_repeat: bool,
     has_compared: bool,
     is_comparison_unfinished: bool,
-    /// The programs of the latest search, by their positions.
+    /// The programs of the latest search, by `Client::position`.
     programs: BTreeMap<usize, Rc<SharedRecording>>,
 }
 
@@ -101,8 +107,9 @@ impl Seeds {
         programs.find_map(|p| Some((p.name.clone(), p.recording.borrow().command_error.clone()?)))
     }
 
-    /// Returns the name of a program that may be a worker, but whose runs differed before that could
-    /// show. It has had a timer and has never exited. The live mode needs no two runs to agree.
+    /// Returns the name of a program that was found to be nondeterministic, but looks like a worker
+    /// that never exits: it has had a timer, and no run has exited. The caller can check it in the
+    /// live mode, which does not need two runs to agree.
     pub fn unrepeatable_worker(&self) -> Option<String> {
         let is_worker = |program: &&Rc<SharedRecording>| {
             let recording = program.recording.borrow();
@@ -114,9 +121,10 @@ impl Seeds {
         Some(self.programs.values().find(is_worker)?.name.clone())
     }
 
-    /// Returns the name of a worker that stops when it is idle, but has kept sending requests in some
-    /// history. For example, two workers may defeat each other's claims for as long as they take turns.
-    /// The random schedules of the live mode soon leave such a cycle.
+    /// Returns the name of a worker that shuts down when it is idle, but has kept sending requests
+    /// without end in some run. For example, two workers may keep making each other's claims fail
+    /// for as long as their statements alternate. The caller can check it in the live mode, whose
+    /// random schedules soon leave such a cycle.
     pub fn busy_worker(&self) -> Option<String> {
         let is_busy = |program: &&Rc<SharedRecording>| {
             let recording = program.recording.borrow();
@@ -125,21 +133,24 @@ impl Seeds {
         Some(self.programs.values().find(is_busy)?.name.clone())
     }
 
-    /// Returns the history of the program `name` that ends at a step of the latest search. A trace has the
-    /// [numbers](rowlock_model::inspection::Trace::last_recorded_steps) of such steps.
+    /// Returns the requests and replies of the program `name` from its start up to the step with
+    /// this number in the latest search. The trace of a counterexample has the
+    /// [number](rowlock_model::inspection::Trace::last_recorded_steps) of each process's last step.
     pub fn transcript(&self, name: &str, step: usize) -> Option<Transcript> {
         let program = self.programs.values().find(|p| p.name == name)?;
         Some(program.recording.borrow().transcript(step))
     }
 
-    /// Returns whether a program has been told that it is idle in the latest search.
+    /// Returns whether any program has received the idle signal, which asks a worker to shut down,
+    /// in the latest search.
     pub fn stops_when_idle(&self) -> bool {
         let mut programs = self.programs.values();
         programs.any(|p| p.recording.borrow().stops_when_idle())
     }
 
-    /// Finds out whether such a program stops too early, as in a sleep at its start. This starts the
-    /// programs again, which adds nothing to their recordings.
+    /// Finds out whether the idle signal has stopped a worker before it did its work, for example
+    /// during a sleep at its start. This starts the programs again, which adds nothing to their
+    /// recordings.
     pub fn examine_stops(&self) -> Vec<StopFinding> {
         let programs = self.programs.values();
         Vec::from_iter(programs.filter_map(|p| p.recording.borrow().examine_stops()))
@@ -152,8 +163,8 @@ impl Seeds {
         }
     }
 
-    /// Lets each program be started this many more times. A search that reaches the limit leaves out
-    /// histories without saying so.
+    /// Lets each program be started `more` more times. A search that reaches this limit silently
+    /// skips the schedules that would need another start.
     pub fn allow_runs(&self, more: u64) {
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
@@ -161,15 +172,16 @@ impl Seeds {
         }
     }
 
-    /// Returns whether some history of a program could not be followed to its end.
+    /// Returns whether some run of a program could not be continued to its end, for example because
+    /// it hung. The search is then incomplete.
     pub fn is_cut_off(&self) -> bool {
         self.programs
             .values()
             .any(|program| program.recording.borrow().cutoff.is_some())
     }
 
-    /// Returns whether a time limit or an interrupt has kept [`widen`](Self::widen) from finding out
-    /// whether a program makes a small choice.
+    /// Returns whether a time limit or an interrupt has kept [`widen`](Self::widen) from finding
+    /// out whether a program chooses at random among a few alternatives, such as rows.
     pub fn is_comparison_unfinished(&self) -> bool {
         self.is_comparison_unfinished
     }
@@ -192,13 +204,16 @@ impl Seeds {
         }
     }
 
-    /// Gives histories of their own to instances that shared one only because two seeds agreed by
-    /// chance. Returns whether there are any, in which case the search must be repeated.
+    /// Makes the next search record each instance of a program separately, with its own random
+    /// seed, if a step that was recorded for all instances has turned out to depend on the seed.
+    /// That happens if the two seeds that recorded it agreed by chance. Returns whether any program
+    /// is affected, in which case the search must be repeated.
     pub fn separate(&mut self) -> bool {
         let mut is_needed = false;
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            // The next search may stop before it has replaced the recording.
+            // Clear the flag. The next search may stop before it has replaced this recording, and
+            // the flag would then cause another repetition.
             if recording.is_sharing_refuted.take() {
                 let numbers = 1..=recording.seeds.count as u64;
                 recording.seeds.options = numbers.map(|number| vec![number]).collect();
@@ -208,8 +223,10 @@ impl Seeds {
         is_needed
     }
 
-    /// Runs the programs that depend on their seeds with other ones, within `limits`. Returns
-    /// whether that has revealed a small choice, in which case the search must be repeated.
+    /// Runs the programs that depend on their random seeds with other seeds, within `limits`. If a
+    /// program turns out to choose among a few alternatives, such as which row to take, gives its
+    /// instances several seeds for the explorer to try. Returns whether it did, in which case the
+    /// search must be repeated. Only the first call has an effect.
     pub fn widen(&mut self, limits: &ProgramLimits) -> bool {
         if std::mem::replace(&mut self.has_compared, true) {
             return false;
@@ -243,8 +260,9 @@ impl Seeds {
     }
 }
 
-/// Returns the sets of seeds with which the program `at` chooses alike. Each comes with the number
-/// of instances of any program that can make this choice, and those with the most come first.
+/// Returns the groups of seeds with which the program with the index `at` makes the same random
+/// choice. Each comes with the number of instances of any program that can make this choice. The
+/// groups with the most instances come first, because they are the likeliest to cause a conflict.
 fn ranked(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
     let all: Vec<_> = comparisons.iter().map(SeedComparison::classes).collect();
     let mut ranked = Vec::new();
@@ -255,7 +273,8 @@ fn ranked(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> Vec<(u
         let instances = class.seeds.len().min(counts[at]) + others.count();
         ranked.push((instances, class));
     }
-    // Ties are broken alike for all programs.
+    // Break ties by the chosen values, so that different programs prefer the same choices and can
+    // conflict.
     ranked.sort_by_key(|(instances, class)| (Reverse(*instances), class.picks.clone()));
     ranked
         .into_iter()
@@ -263,8 +282,9 @@ fn ranked(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> Vec<(u
         .collect()
 }
 
-/// Returns whether two instances can make the same choice. If the program `at` has only a few, such
-/// as two branches, that must be true of each.
+/// Returns whether enough seeds have been tried for the program with the index `at`: whether seeds
+/// are known with which two instances make the same random choice. If the program has at most
+/// `OPTIONS_MAX` choices, such as two branches, that must be true of every choice.
 fn has_coincidence(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> bool {
     let ranked = ranked(comparisons, counts, at);
     let wanted = counts.iter().sum::<usize>().min(2);
@@ -276,10 +296,13 @@ fn has_coincidence(comparisons: &[SeedComparison], counts: &[usize], at: usize) 
     }
 }
 
-/// Gives each of `count` instances one seed from each of the first classes that have one left.
+/// Distributes seed numbers to `count` instances. Each of `classes` has the seeds that lead to one
+/// random choice. An instance gets one unused seed from each of the first `OPTIONS_MAX` classes
+/// that have one left, so that instances can make the same choices without sharing a seed.
 fn deal(mut classes: Vec<Vec<u64>>, count: usize) -> Vec<Vec<u64>> {
     let hand = |instance: u64| {
-        // Another instance has its own number in a schedule that ends before it chooses.
+        // Each of the seeds 1 to `count` is reserved for one instance, because an instance has the
+        // seed with its own number in a schedule that ends before it has chosen one.
         let is_free = |number: &u64| *number == instance || *number > count as u64;
         let take = |class: &mut Vec<u64>| Some(class.remove(class.iter().position(is_free)?));
         let mut hand: Vec<u64> = classes

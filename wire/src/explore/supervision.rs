@@ -12,13 +12,16 @@ use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
 use super::recording::{Recording, Sharing};
 use super::waiting::may_be_late;
 
-/// The use of the network by all runs of a program that Rowlock has denied or not scheduled.
+/// A log, shared by all runs of a program, of what it did outside the simulated database:
+/// operations that the supervisor denied, services that it used without Rowlock scheduling the
+/// calls, and files that it changed.
 #[derive(Clone, Default)]
 pub(super) struct Denials(Arc<Mutex<NetworkLog>>);
 
 #[derive(Default)]
 struct NetworkLog {
-    /// The first denial that ends a run, or else the first denied attempt.
+    /// The first denied operation that keeps a run from continuing, or else the first denied
+    /// operation of any kind.
     denial: Option<Denial>,
     /// The addresses of the services that were used without being scheduled.
     unscheduled: BTreeSet<String>,
@@ -41,9 +44,9 @@ impl Denials {
         log.database = instance.database_use().max(log.database.clone());
     }
 
-    /// Returns why the search is incomplete, given the reason that the recording shows. A denied
-    /// connection, a SQLite file or an unscheduled service comes first, because it is the likely cause
-    /// of that.
+    /// Returns why the search is incomplete, if it is. `cutoff` is the reason that the program's
+    /// behavior shows, such as a hang. A denied connection, the use of a SQLite file or the use of
+    /// an unscheduled service is returned instead, because it is the likely cause of that behavior.
     pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
         let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.ends_run()) {
@@ -91,7 +94,8 @@ impl Denials {
     }
 }
 
-/// Explains why a history is not followed beyond a denial.
+/// Returns the reason for the verdict `incomplete`, with advice, after the supervisor has denied
+/// the program `name` an operation that it needs.
 pub(super) fn describe_denial(name: &str, denial: &Denial) -> Cutoff {
     let subject = if denial.is_lookup() {
         ", a name server"

@@ -1,9 +1,13 @@
 //! Replaces the values that a program generates by symbols, so that its runs can be compared.
 //!
-//! A token that is equal in two runs with the same history is a constant. A UUID that differs was
-//! generated. A timestamp that differs is a reading of the clock plus a fixed offset, which is
-//! inferred from the periods in which the program was running. Any other difference means that the
-//! program is not deterministic.
+//! A *token* is a UUID or a timestamp in a request or a reply. A token that is equal in two runs
+//! with the same inputs is a constant. A UUID that differs was generated. A timestamp that differs
+//! is a reading of the clock plus a fixed offset, which is inferred from the periods in which the
+//! program was running. Any other difference means that the program is not deterministic.
+//!
+//! A *symbol* describes one generated token, such as "the first clock reading plus 30 seconds". In
+//! a recording, a reserved UUID or timestamp, its *placeholder*, takes its place. Each run and each
+//! simulated process *binds* the symbols to values of its own.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -23,13 +27,16 @@ pub(super) enum Symbol {
     Timestamp { reading: usize, offset_micros: i64 },
 }
 
-/// Placeholders are tokens that no program uses, so that a request with symbols is still a request.
+/// The first of the UUIDs that serve as placeholders for generated UUIDs. No program uses them.
+/// Because a placeholder is a valid UUID, a request that contains one needs no special type.
 const UUID_PLACEHOLDERS: u128 = 0xffff_ffff_ffff_4fff_bfff_ffff_0000_0000;
-/// A time in the year 7770.
+/// The first of the timestamps that serve as placeholders for generated timestamps. It is in the
+/// year 7770, so no program uses it.
 const TIMESTAMP_PLACEHOLDERS: i64 = 183_040_000_001 * SECOND + 777_777;
 
 impl Symbol {
-    /// Returns the token that stands for this symbol if it has the number `index`.
+    /// Returns the reserved UUID or timestamp that represents this symbol in a recording, if the
+    /// symbol has the number `index`.
     pub(super) fn placeholder(self, index: usize) -> Token {
         match self {
             Symbol::Uuid { .. } => Token::Uuid(UUID_PLACEHOLDERS + index as u128),
@@ -40,7 +47,8 @@ impl Symbol {
     }
 }
 
-/// Returns the number of the symbol that a token stands for, if it is a placeholder.
+/// If `token` is one of the reserved UUIDs or timestamps that represent generated values in a
+/// recording, returns the number of its symbol.
 pub(super) fn symbol_index(token: Token) -> Option<usize> {
     let index = match token {
         Token::Uuid(uuid) => u32::try_from(uuid.checked_sub(UUID_PLACEHOLDERS)?).ok()?,
@@ -54,7 +62,8 @@ pub(super) fn symbol_index(token: Token) -> Option<usize> {
     Some(index as usize)
 }
 
-/// The values of the symbols in one run of a program, or in one simulated process.
+/// Maps the placeholders of a recording to the UUIDs and timestamps that one run of a program, or
+/// one simulated process, has generated, and back.
 #[derive(Debug, Default)]
 pub(super) struct Bindings {
     /// Each symbol with its value, by number.
@@ -81,7 +90,7 @@ impl Bindings {
         &self.readings
     }
 
-    /// Adds the next symbol.
+    /// Adds a symbol with its value, and gives it the next number.
     pub(super) fn push(&mut self, symbol: Symbol, value: Token) {
         if let (
             Symbol::Timestamp {
@@ -98,7 +107,9 @@ impl Bindings {
         self.symbols.push((symbol, value));
     }
 
-    /// Notes a token that the run has sent or received, in the form in which it is recorded.
+    /// Remembers a timestamp that the run has sent or received as a constant, so that it is not
+    /// mistaken for a clock reading later. `recorded` is the value as it appears in the recording.
+    /// Placeholders and UUIDs are ignored.
     pub(super) fn note(&mut self, recorded: Token) {
         if let Token::Timestamp(micros) = recorded
             && symbol_index(recorded).is_none()
@@ -125,7 +136,8 @@ impl Bindings {
             .map_or(token, |index| self.symbols[*index].0.placeholder(*index))
     }
 
-    /// Matches a token of a repeated run with the recorded one, and binds the symbol if it is new.
+    /// Returns whether a UUID or timestamp that a repeated run has sent (`actual`) fits the
+    /// `recorded` one. If that is a placeholder without a value yet, `actual` becomes its value.
     /// `upcoming` yields the symbols that the recording introduces next.
     pub(super) fn match_recorded(
         &mut self,
@@ -139,7 +151,8 @@ impl Bindings {
         };
         match (self.symbols.get(index), actual) {
             (Some((_, value)), Token::Uuid(_)) => *value == actual,
-            // Whether two readings of a coarse clock are equal is a matter of chance.
+            // Accept any timestamp. Two readings of a coarse clock may have been equal by chance in
+            // the recorded run, and so share a symbol, but differ in this run.
             (Some(_), Token::Timestamp(_)) => {
                 self.numbers.insert(actual, index);
                 true
@@ -149,15 +162,16 @@ impl Bindings {
     }
 }
 
-/// Returns the text to record where two runs gave a body or an output. The values of known symbols
-/// become placeholders. Whatever else differs is masked, because it never reaches the database.
+/// Merges the HTTP response bodies or the printed output of two runs into the text to record.
+/// Generated UUIDs and timestamps become placeholders. Whatever else differs is masked instead of
+/// being an error, because it never reaches the database.
 pub(super) fn generalize(texts: [&Arc<str>; 2], bindings: [&Bindings; 2]) -> Arc<str> {
     let [first, second] =
         [0, 1].map(|side| texts[side].map_tokens(&mut |t| bindings[side].placeholder_of(t)));
     varying::mask(&first, &second)
 }
 
-/// One of the two runs whose tokens are compared.
+/// One of the two runs whose UUIDs and timestamps are compared to find the generated ones.
 pub(super) struct Side<'a> {
     pub(super) bindings: &'a mut Bindings,
     /// The periods in which the program could run, oldest first, in microseconds since 1970. Both
@@ -168,10 +182,12 @@ pub(super) struct Side<'a> {
 }
 
 impl Side<'_> {
-    /// Returns whether a timestamp that both runs send is a constant even if it is the current second.
-    /// For example, a worker may pause until its lease expires, and then send that expiry as its token.
+    /// Returns whether a timestamp in whole seconds that both runs send is a constant and not a
+    /// clock reading, even if it equals the current second. For example, a worker may pause until
+    /// its lease expires, and then send the expiry time that it had read from the database.
     ///
-    /// This is known only with a virtual clock. With the real one, a reading can equal a constant by chance.
+    /// This can be decided only with a virtual clock. With the real one, a reading can equal a
+    /// constant by chance.
     fn is_constant(&self, micros: i64) -> bool {
         self.clock.is_some_and(|clock| {
             self.bindings.constant_times.contains(&micros) || !clock.was_read_in_second(micros)
@@ -179,11 +195,13 @@ impl Side<'_> {
     }
 }
 
-/// The granularities of the offsets that are recognized, in the order in which they are tried.
+/// The units of which the offset from a clock reading to a timestamp must be a multiple to be
+/// recognized: a second, or failing that, 50 ms.
 const OFFSET_UNITS: [i64; 2] = [SECOND, SECOND / 20];
 
-/// Returns the token to record where two runs sent `tokens`, or `None` if the difference between
-/// them cannot be explained.
+/// Returns what to record where two runs sent these UUIDs or timestamps: the value itself if it is
+/// a constant, or a placeholder if it was generated. Returns `None` if the values differ and are
+/// neither new UUIDs nor clock readings, which means that the program is nondeterministic.
 pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Token> {
     let known = [0, 1].map(|side| sides[side].bindings.numbers.get(&tokens[side]).copied());
     if let [Some(index), Some(other)] = known
@@ -227,7 +245,9 @@ pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Tok
     Some(symbol.placeholder(index))
 }
 
-/// Explains a timestamp of both runs as a reading of the clock plus an offset.
+/// Tries to express the timestamps that two runs sent at the same point as a clock reading plus an
+/// offset that is the same in both, such as 30 seconds for a lease. Returns `None` if they are a
+/// constant or no round offset fits.
 fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
     let precision = [SECOND, 1_000]
         .into_iter()
@@ -276,7 +296,8 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
     if is_equal && offset_micros != 0 {
         return None;
     }
-    // A coarse clock gives equal readings by chance, so those of one period count as one.
+    // Two readings of a clock in milliseconds or seconds can be equal by chance. To get the same
+    // symbols every time, all such readings in one active period count as one reading.
     let active = &sides[0].active[period];
     let is_in_period = |time: &i64| {
         time % precision == 0 && (active.start() - precision + 1..=*active.end()).contains(time)

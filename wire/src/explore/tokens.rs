@@ -1,4 +1,4 @@
-//! Finds and replaces the UUIDs and timestamps in requests and replies.
+//! Finds and replaces *tokens*: the UUIDs and timestamps in requests and replies.
 //!
 //! They are recognized by their form, whether they are typed values or part of a text such as SQL
 //! or JSON. A replacement keeps the notation of the original.
@@ -11,12 +11,13 @@ use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_oracle::tokens::{Replace, replace_in_text};
 pub(crate) use rowlock_oracle::tokens::{SECOND, Token, rewrite_text, uuid_version};
 
-/// Data that may contain tokens.
+/// Data that may contain tokens, that is, UUIDs and timestamps.
 pub(crate) trait Tokens: Sized {
-    /// Returns a copy in which each token is replaced by another of the same kind.
+    /// Returns a copy in which each UUID and timestamp is replaced by the result of `replace`,
+    /// which must be of the same kind.
     fn map_tokens(&self, replace: Replace<'_>) -> Self;
 
-    /// Returns the tokens in the order of their occurrence.
+    /// Returns the UUIDs and timestamps in the order of their occurrence.
     fn tokens(&self) -> Vec<Token> {
         let mut tokens = Vec::new();
         self.map_tokens(&mut |token| {
@@ -26,7 +27,7 @@ pub(crate) trait Tokens: Sized {
         tokens
     }
 
-    /// Returns a copy that is equal for data that differs only in its tokens.
+    /// Returns a copy with all UUIDs and timestamps set to zero, for comparisons that ignore them.
     fn masked(&self) -> Self {
         self.map_tokens(&mut |token| match token {
             Token::Uuid(_) => Token::Uuid(0),

@@ -1,8 +1,9 @@
 //! The wall clock of a supervised program.
 //!
 //! The server's clock ticks at every reading, so its exact value differs in nearly every
-//! interleaving. A program gets it rounded to a grid, so that it need not run again for each. The
-//! timestamps that it sends are replaced by exact ones (see `symbols`).
+//! interleaving. A program gets it rounded down to the *grid*, a multiple of `TIME_GRID` (10 ms),
+//! so that it need not run again for each interleaving. The timestamps that it sends are replaced
+//! by exact ones (see `symbols`).
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,16 +12,20 @@ use rowlock_model::program::TIME_GRID;
 
 use super::tokens::SECOND;
 
-/// The step that makes successive readings differ even on a clock that shows milliseconds.
+/// The least amount by which the clock advances after a reading, so that successive readings differ
+/// even if the program truncates them to milliseconds.
 const MILLISECOND: i64 = 1_000;
 
-/// How far the clocks of the two runs of a pair are ahead of the grid, in microseconds. They are
-/// after every time that is rounded down to it, differ in milliseconds, and avoid the round times
-/// at which a deadline could fall between them.
+/// How far the clock of each of two compared runs is ahead of the server's time rounded down to
+/// `TIME_GRID`, in microseconds. Both exceed the grid, so that no program is behind the server's
+/// exact time. They differ by more than a millisecond, so that readings can be distinguished from
+/// constants. And no round time lies between them, so that a deadline has passed for both runs or
+/// for neither.
 pub(super) const LEADS: [i64; 2] = [13_100, 14_137];
 
-/// Rounds the length of a sleep to the grid, in microseconds. Round durations, which may be off by
-/// a little in either direction, are far from the points at which the result changes.
+/// Rounds the length of a sleep to a multiple of `TIME_GRID`, in microseconds. Adding 3 ms first
+/// gives a sleep that is slightly shorter than a round duration, such as 999.99 ms, the same result
+/// as one that is slightly longer.
 pub(super) fn coarse_duration(duration: Duration) -> i64 {
     (duration.as_micros() as i64 + 3_000) / TIME_GRID * TIME_GRID
 }
@@ -28,11 +33,13 @@ pub(super) fn coarse_duration(duration: Duration) -> i64 {
 /// The wall clock of one run.
 #[derive(Debug)]
 pub(super) struct VirtualClock {
-    /// The time on the grid at the start, and now.
+    /// The server's time at the start of the run, rounded down to `TIME_GRID`.
     pub(super) start: i64,
+    /// The server's current time, rounded down to `TIME_GRID`.
     pub(super) time: i64,
     lead: i64,
-    /// How much further it is ahead, in order to be after the last reading.
+    /// The microseconds that are added to `time` and `lead` so that the clock shows a later time
+    /// than at its last reading, even if the server's rounded time has not advanced.
     drift: i64,
     largest_drift: i64,
     /// The time and the drift at the last reading.
@@ -77,8 +84,10 @@ impl VirtualClock {
         reading.is_some_and(|reading| (micros..micros.saturating_add(SECOND)).contains(&reading))
     }
 
-    /// Returns the range of all readings so far, had they been made at the current time, and the
-    /// range of the current ones. An earlier reading thus counts as a negative offset from now.
+    /// Returns two ranges in which a clock reading that the program sends can lie. The second is
+    /// that of a reading made now. The first covers any reading so far, as if it had been made at
+    /// the server's current time. A timestamp from an earlier reading is thus explained as the
+    /// current time minus an offset.
     pub(super) fn periods(&self) -> Vec<RangeInclusive<i64>> {
         let base = self.time + self.lead;
         let width = MILLISECOND - 250;

@@ -17,10 +17,11 @@ use super::recording::{Input, NodeId, ROOT, Recording, Step, WAKEUPS_MAX};
 use super::run::Waking;
 use super::seeds::{choose, instance_number};
 
-/// Returns the first node of an instance and the time of its start, after choosing its seed if it
-/// has several.
+/// Returns the node of the recording at which an instance begins, and the time of its start. If the
+/// instance has several random seeds, the explorer first chooses one.
 pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Option<NodeId>, i64) {
-    // The instance starts now, whenever it chooses.
+    // Read the time before the explorer chooses the seed, so that the start time does not depend on
+    // when that choice is scheduled.
     let time = host.peek_coarse_time();
     host.observe_coarse_time();
     let chosen = choose(recording, host).await;
@@ -31,8 +32,11 @@ pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Op
     (node, time)
 }
 
-/// Returns the node that follows an input at `time`, or `None` if the program may not be run for it.
-/// Only a dependency on the time or the instance that the program really has is shown to the explorer.
+/// Returns the node of the recording that follows `node` after `input` at `time`, or `None` if that
+/// needs a new run and the limit on runs has been reached.
+///
+/// The explorer is told that the process depends on the time, or on which instance it is, only if
+/// the program's reaction really does. Otherwise the explorer can merge more states.
 pub(super) fn follow(
     recording: &RefCell<Recording>,
     host: &SimHost,
@@ -55,20 +59,23 @@ pub(super) async fn cut_off<T>(host: &SimHost) -> T {
 
 /// The end of a sleep.
 pub(super) struct Awakening {
-    /// The time from which the program has slept, or the present if it has woken up late.
+    /// The time at which the sleep began. If the program has woken up later than its timer was due,
+    /// this is the current time instead.
     pub(super) since: i64,
-    /// Whether the timer has overtaken a slow reply.
+    /// Whether the timer has fired while the program was waiting for a slow reply.
     pub(super) is_timeout: bool,
 }
 
-/// Returns whether a program has woken up so often that the pause of another one no longer waits for its
-/// timers. A loop that waits for a paused program would otherwise be taken never to exit.
+/// Returns whether a program has woken up so often that its timers may now fire late, so that a
+/// pause of another program can pass without waking it each time. Otherwise, a loop that waits for
+/// the paused program would reach `WAKEUPS_MAX`, and be mistaken for a program that never exits.
 pub(super) fn may_be_late(step: &Step) -> bool {
     step.wakeups >= WAKEUPS_MAX / 2
 }
 
-/// Waits until the program acts on a timer. It has been at `node`, whose step is `step`, since the
-/// time `since`.
+/// Waits until a timer makes the program act. The program has been waiting at `node` of the
+/// recording, whose step is `step`, since the time `since`. Never returns if no timer has an
+/// effect.
 pub(super) async fn timer(
     recording: &RefCell<Recording>,
     host: &SimHost,
@@ -92,8 +99,8 @@ pub(super) async fn timer(
         host.observe_coarse_time();
         (host.peek_coarse_time(), is_timeout)
     };
-    // Finding out whether a timer has an effect uses up a run. Where something else is likely to
-    // happen first, that is left until the time has come.
+    // Finding out whether a timer has an effect needs an extra run of the program. If a reply or an
+    // HTTP request is likely to arrive first, postpone that until the timer is due.
     if let Some(wait) = step.behavior.next_timer.filter(|_| has_work) {
         let due = since + wait.max(TIME_GRID);
         let (now, _) = wait_until(TIMER_STEP, due, true).await;
@@ -111,7 +118,8 @@ pub(super) async fn timer(
                 return Awakening { since, is_timeout };
             }
             Waking::After(micros) => since + micros,
-            // It may still have a timer that is due much later.
+            // The program's timers have had no effect for a long time, but one may be due much
+            // later, so it cannot count as finished.
             Waking::NotSoon if !has_work && !recording.borrow().is_server() => {
                 recording.borrow_mut().cut_off(&Stop::NeverExits);
                 return cut_off(host).await;
@@ -131,7 +139,8 @@ pub(super) async fn timer(
     pending().await
 }
 
-/// Waits for notifications on one of some idle sessions, each of which is given with its index.
+/// Waits for notifications on any of these idle sessions, each of which is given with its number.
+/// Returns that number and a reply that has the notifications.
 pub(super) async fn notification<'a>(
     sessions: impl Iterator<Item = (usize, &'a SimSession)>,
 ) -> (usize, Arc<ClientReply>) {

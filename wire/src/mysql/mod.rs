@@ -1,8 +1,9 @@
 //! The server's side of one connection in MySQL's protocol, as a state machine without I/O
 //! ("Client/Server Protocol" in MySQL's source documentation).
 //!
-//! Each request is a step of the explorer, so the handshake, pings and the bookkeeping of prepared
-//! statements cause none. The options of the handshake are applied before the first request.
+//! Each request to the simulated server is a step that the explorer must schedule. To keep searches
+//! small, the connection handles the handshake, pings and the bookkeeping of prepared statements
+//! without a request. The options of the handshake are applied before the first request.
 
 mod results;
 mod text;
@@ -30,7 +31,8 @@ const MAX_STATEMENTS: usize = 16_382;
 /// The reason for a request, which determines what is done with its reply.
 #[derive(Debug)]
 enum Purpose {
-    /// Applies the options of the handshake before this other request.
+    /// The request applies options of the handshake, such as the character set. The client's own
+    /// request, which is stored here, is submitted once that has succeeded.
     Connect(Box<(ClientRequest, Purpose)>),
     Results(Format),
     Prepare,
@@ -39,7 +41,8 @@ enum Purpose {
 #[derive(Debug)]
 struct Prepared {
     sql: Arc<str>,
-    /// The database that was current, in which the server resolves the names in `sql`.
+    /// The database that was current when the statement was prepared. A real server resolves the
+    /// names in `sql` there.
     database: Arc<str>,
     parameters: Parameters,
 }
@@ -59,7 +62,8 @@ pub(crate) struct MySqlConnection {
     demands: VecDeque<Demand>,
     /// `None` until the client has answered the greeting.
     login: Option<Login>,
-    /// Whether the server has the options of the handshake.
+    /// Whether the options of the handshake, such as the character set, have been sent to the
+    /// simulated server.
     is_initialized: bool,
     is_closed: bool,
     allows_multiple_statements: bool,
@@ -137,10 +141,11 @@ impl MySqlConnection {
             Command::Query(bytes) => self.query(self.decode(bytes)?)?,
             Command::InitDb(name) => {
                 let name = self.decode(name)?;
-                // An unknown database in the handshake stands for the default one.
+                // If the handshake names a database that does not exist, that name is an alias of
+                // the default database.
                 let is_alias = self.login.iter().any(|login| login.database == *name);
                 if is_alias && !self.is_initialized {
-                    // The reply to this request determines what the name stands for.
+                    // Only the server's first reply shows whether a database with this name exists.
                     let request = self.initialization(false, None);
                     self.submit(request, Purpose::Results(Format::Text));
                     return Ok(());
@@ -211,7 +216,8 @@ impl MySqlConnection {
             self.demands.push_back(Demand::Cancel { pid: 0, secret: 0 });
             return Ok(());
         }
-        // The server decides whether a semicolon separates statements or is inside a stored program.
+        // A semicolon may be inside a stored program instead of separating statements. Send the
+        // text as a single statement, and let the server reject it if there are several.
         let must_be_single =
             !self.allows_multiple_statements && sql_text::statements(&sql, self.dialect).len() > 1;
         let request = if must_be_single {
@@ -237,7 +243,8 @@ impl MySqlConnection {
         self.submit(request, Purpose::Results(Format::Text));
     }
 
-    /// Returns the collation with this ID. The servers use their default for one that they lack.
+    /// Returns the collation with this ID, or `None` if the server does not have it. MySQL and
+    /// MariaDB then use their default collation.
     fn collation(&self, id: u16) -> Option<Collation<'static>> {
         let id = CollationId::from(id);
         let collation = (id != CollationId::UNKNOWN_COLLATION_ID).then(|| Collation::from(id))?;
@@ -285,7 +292,8 @@ impl MySqlConnection {
         self.demands.push_back(Demand::Request(request));
     }
 
-    /// Reports an error that the server has not seen.
+    /// Sends the client an error that this connection has detected itself, without involving the
+    /// simulated server. An unsupported feature is also reported to the caller.
     fn raise(&mut self, error: DbError, sql: Arc<str>) {
         self.outbox.error(&error);
         if error.class == ErrorClass::Unsupported {
@@ -407,7 +415,8 @@ fn step(action: ExtendedAction, sql: Arc<str>, args: Vec<Value>) -> ClientReques
         parameter_types: Arc::new([]),
         action,
         syncs: true,
-        // MySQL locks the tables of a prepared statement in the same order.
+        // Unlike PostgreSQL, MySQL locks the tables of a prepared statement in the same order as
+        // those of a plain query, so the simulator need not know that the statement was prepared.
         prepared: None,
     };
     ClientRequest::Extended(statement, args.into())

@@ -66,7 +66,7 @@ impl ResultWriter<'_> {
         Ok(())
     }
 
-    /// Writes the result of one statement. That of a `CALL` includes the procedure's result set.
+    /// Writes the result of one statement. For a `CALL`, the procedure's result set comes first.
     pub(super) fn statement(
         &mut self,
         result: &QueryResult,
@@ -105,7 +105,8 @@ impl ResultWriter<'_> {
         body.put_u16_le(report.parameters.try_into().map_err(too_many)?);
         body.put_bytes(0, 3);
         self.outbox.packet(&body);
-        // The types of parameters are not inferred. This is how MariaDB describes them all.
+        // The types of parameters are not inferred. Each is described as a binary `NULL`, which is
+        // how MariaDB describes every parameter.
         let parameter = ColumnDefinition {
             name: "?".into(),
             type_code: ColumnType::MYSQL_TYPE_NULL as u8,
@@ -154,7 +155,8 @@ impl ResultWriter<'_> {
         Ok(())
     }
 
-    /// Writes `ColumnDefinition41` packets. `mysql_common` 0.38 would swap two of their fields.
+    /// Writes `ColumnDefinition41` packets. They are encoded by hand, because the serializer of
+    /// `mysql_common` 0.38 swaps two of their fields.
     fn definitions(&mut self, columns: &[ColumnDefinition], status: StatusFlags) {
         for column in columns {
             let [database, table, name] = match &column.origin {

@@ -14,8 +14,9 @@ static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Returns the text of a query, with a hexadecimal literal for each binary string that is not UTF-8.
-/// Returns `None` if invalid bytes remain. `is_utf8` is whether that is the client's character set.
+/// Returns the text of a query, with a hexadecimal literal for each binary string that is not
+/// UTF-8. Returns `None` if invalid bytes remain. `is_utf8` says whether the client's character set
+/// is UTF-8. If it is not, only strings with the `_binary` introducer are converted.
 pub(super) fn decode(bytes: &[u8], is_utf8: bool) -> Option<Arc<str>> {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return Some(text.into());

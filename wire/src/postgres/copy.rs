@@ -1,7 +1,7 @@
 //! The `COPY` subprotocol (PostgreSQL manual, "Message Flow", section "COPY Operations").
 //!
-//! The server never sees the data format. The rows of `COPY FROM STDIN` are the arguments of one
-//! request, and those of `COPY TO STDOUT` are an ordinary result set.
+//! The simulated server never sees the data format. The rows of `COPY FROM STDIN` are the arguments
+//! of one request, and those of `COPY TO STDOUT` are an ordinary result set.
 
 use std::sync::Arc;
 
@@ -45,7 +45,8 @@ impl Connection {
 
     /// Processes one message in copy-in mode, and returns whether there was one.
     pub(super) fn advance_copy_in(&mut self) -> bool {
-        // In the extended protocol, the message after `CopyDone` decides whether to commit.
+        // In the extended protocol, wait for the messages after `CopyDone`. If a `Sync` follows,
+        // the same request must also commit the implicit transaction.
         let is_done = matches!(self.inbox.upcoming().next(), Some(Frontend::CopyDone));
         if is_done && self.script.is_none() && !self.inbox.has_group() {
             return false;

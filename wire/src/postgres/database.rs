@@ -6,7 +6,8 @@ use crate::DatabaseStatement;
 /// The longest name that the server does not truncate, in bytes.
 const MAX_NAME_BYTES: usize = 63;
 
-/// Returns `None` for other statements, and for options that are not modeled.
+/// Parses `CREATE DATABASE`, `DROP DATABASE`, or a statement that mentions `pg_database`. Returns
+/// `None` for other statements, and for options that are not modeled.
 pub(super) fn parse(sql: &str) -> Option<DatabaseStatement> {
     let mut tokens: Vec<Token> = Lexer::new(sql).collect();
     tokens.pop_if(|token| *token == Token::Symbol(';'));

@@ -17,13 +17,14 @@ use super::frontend::Frontend;
 use super::lexer::{self, Lexer, Token};
 use super::{Answer, Connection, Purpose, protocol_violation, untyped_request};
 
-/// The kinds of statements that a connection must tell apart.
+/// The kinds of statements that a connection handles differently from each other.
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
     Ordinary,
     /// Only whitespace, comments and semicolons.
     Empty,
-    /// `DEALLOCATE`, which may refer to a statement that only the connection knows.
+    /// `DEALLOCATE` with this name. It may refer to a statement from a `Parse` message, which is
+    /// stored in the connection and not in the simulated server.
     Deallocate(String),
     /// `COPY` from or to the client.
     Copy(Arc<CopyOptions>),
@@ -184,7 +185,8 @@ pub(super) struct Execution {
     preamble: Option<Preamble>,
 }
 
-/// The messages from `Parse` to `Execute` that share one request, and have not been answered.
+/// The `Parse`, `Describe` and `Bind` messages before an `Execute` that were combined with it into
+/// one request to the server. Their responses are sent when the reply to that request arrives.
 #[derive(Debug)]
 struct Preamble {
     statement_name: String,
@@ -216,7 +218,9 @@ impl Connection {
         })
     }
 
-    /// Fails if `sql` uses a portal or a prepared statement that only the connection knows.
+    /// Fails with `unsupported` if `sql` names a portal or a prepared statement that a protocol
+    /// message has created. Those are stored in the connection, so the simulated server would not
+    /// find them.
     pub(super) fn check_references(&self, sql: &str) -> Result<(), DbError> {
         let feature =
             if lexer::cursor_name(sql).is_some_and(|name| self.portals.contains_key(&name)) {
@@ -255,7 +259,8 @@ impl Connection {
             }
             self.submit_execution(execution);
         } else {
-            // Stored early, so that a `Describe` message for it counts as needing no request.
+            // Store the statement temporarily, so that `is_sync_next` skips a following `Describe`
+            // message for it, which needs no request of its own.
             self.statements.insert(name.clone(), statement.clone());
             let syncs = self.is_sync_next();
             self.statements.remove(&name);
@@ -265,8 +270,9 @@ impl Connection {
         Ok(())
     }
 
-    /// If the next messages bind and execute a new statement, and can be decoded without its
-    /// description, returns the execution and the number of those messages.
+    /// Checks whether the messages after a `Parse` bind and execute the new statement, and can be
+    /// decoded before the server has described it. They can then be sent as one request. Returns
+    /// that execution and the number of those messages.
     fn immediate_execution(&self, name: &str, statement: &Statement) -> Option<(Execution, usize)> {
         let mut upcoming = self.inbox.upcoming().peekable();
         let describes_statement = upcoming
@@ -406,7 +412,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes a statement that the server cannot execute alone, and returns whether it was one.
+    /// Executes a statement that needs the connection's own handling: an empty one, `COPY` from or
+    /// to the client, or `DEALLOCATE` of a statement that the connection stores. Returns `false`,
+    /// and does nothing, for any other statement.
     pub(super) fn execute_special(&mut self, statement: &Statement) -> Result<bool, DbError> {
         match &statement.kind {
             Kind::Empty => self.outbox.send(EmptyQueryResponse::new()),
@@ -476,12 +484,14 @@ impl Connection {
             let feature = "a prepared command whose result type has changed";
             return Err(DbError::unsupported(feature, None));
         }
-        // PostgreSQL takes the snapshot of a query when it is bound.
+        // PostgreSQL takes the snapshot of a query at `Bind`, but the simulator has taken it only
+        // now, and so may have seen the other statement's changes.
         if portal.is_overtaken && &*result.tag == "SELECT" {
             let feature = "another statement between opening a portal and its first fetch";
             return Err(DbError::unsupported(feature, None));
         }
-        // PostgreSQL would lock only the rows that it returns, but the query has locked them all.
+        // PostgreSQL would lock only the rows that it has returned so far, but the simulator has
+        // run the whole query and locked them all.
         if limit.is_some_and(|limit| limit < result.rows.len())
             && &*result.tag == "SELECT"
             && lexer::locks_per_row(answer.sql)

@@ -46,7 +46,8 @@ pub(super) enum Frontend {
 }
 
 impl Frontend {
-    /// Returns whether the client may wait for a response after this message.
+    /// Returns whether this message ends a group of messages, that is, whether the client may wait
+    /// for a response after it.
     fn ends_group(&self) -> bool {
         use Frontend::{Flush, Malformed, Query, Sync, Terminate};
         matches!(self, Query(_) | Flush | Sync | Terminate | Malformed(_))
@@ -59,9 +60,11 @@ pub(super) struct Inbox {
     /// The bytes that have not been decoded.
     pub(super) bytes: BytesMut,
     messages: VecDeque<Frontend>,
-    /// The number of queued messages that end a group.
+    /// The number of queued messages, such as `Sync`, `Flush` and `Query`, after which the client
+    /// may wait for a response. Each ends a group of messages.
     group_ends: usize,
-    /// The size of the messages that were decoded since the end of the last group.
+    /// The bytes of the messages that were decoded since the last `Sync`, `Flush` or other message
+    /// that ends a group.
     group_bytes: usize,
     is_malformed: bool,
 }
@@ -81,18 +84,21 @@ impl Inbox {
         }
     }
 
-    /// Returns whether the group of the next message has arrived completely.
+    /// Returns whether a message after which the client may wait for a response, such as `Sync` or
+    /// `Flush`, is queued. The messages up to it can then be processed.
     pub(super) fn has_group(&self) -> bool {
         self.group_ends > 0
     }
 
-    /// Returns the number of groups that have arrived completely.
+    /// Returns the number of complete groups of messages in the queue. A group ends with a message
+    /// after which the client may wait for a response, such as `Sync` or `Query`.
     pub(super) fn groups(&self) -> usize {
         self.group_ends
     }
 
-    /// Returns the queued messages. A caller must not look beyond the end of the first group,
-    /// because the presence of later messages depends on timing.
+    /// Returns the queued messages. A caller must not look beyond the first `Sync`, `Flush` or
+    /// other message that ends a group, because whether later messages have arrived depends on
+    /// timing.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = &Frontend> {
         self.messages.iter()
     }

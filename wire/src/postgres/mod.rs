@@ -1,10 +1,10 @@
 //! The server's side of one connection, as a state machine without I/O (PostgreSQL manual,
 //! "Frontend/Backend Protocol", section "Message Flow").
 //!
-//! Each request is a step of the explorer. A connection therefore makes as few requests as it can,
-//! and acts on the messages of the extended query protocol only when the `Sync` or `Flush` that
-//! ends their group has arrived. The requests then depend only on the client's bytes, and not on
-//! how they were split into reads.
+//! Each request to the simulated server is a step that the explorer must schedule. A connection
+//! therefore makes as few requests as it can, and acts on the messages of the extended query
+//! protocol only when the `Sync` or `Flush` that ends their group has arrived. The requests then
+//! depend only on the client's bytes, and not on how they were split into reads.
 
 mod backend;
 mod codec;
@@ -50,7 +50,8 @@ enum Phase {
 /// The reason for a request, which determines what is done with its reply.
 #[derive(Debug)]
 enum Purpose {
-    /// Applies the startup parameters before this other request.
+    /// Applies the client's startup parameters with `SET`. The client's own request, which is
+    /// stored here, is submitted once that has succeeded.
     Settings(Box<(ClientRequest, Purpose)>),
     Query,
     /// Analyzes a statement, to be stored under this name.
@@ -188,7 +189,7 @@ impl Connection {
     }
 
     /// Ends the connection because of `error`. The client receives it with the severity `FATAL`,
-    /// unless it stands for a network failure (08006).
+    /// unless it represents a network failure (08006), in which case the connection just closes.
     pub fn terminate(&mut self, error: &DbError) {
         if self.phase == Phase::Closed {
             return;
@@ -206,7 +207,8 @@ impl Connection {
         std::mem::take(&mut self.outbox.bytes).into()
     }
 
-    /// Returns the `application_name` of the startup packet, which causes no request.
+    /// Returns the `application_name` of the startup packet. Unlike other startup parameters, it is
+    /// not sent to the server with `SET`.
     pub fn application_name(&self) -> Option<&str> {
         self.startup.application_name.as_deref()
     }
@@ -335,7 +337,8 @@ impl Connection {
     }
 
     fn submit(&mut self, request: ClientRequest, purpose: Purpose) {
-        // A simple query would commit an implicit transaction, and fail in an aborted one.
+        // Pending startup settings are applied with a simple query. That must wait while it would
+        // commit an implicit transaction, or fail in an aborted one.
         let can_set = !self.needs_sync && self.status != TransactionStatus::Failed;
         let (request, purpose) = match can_set.then(|| self.startup.take_query()).flatten() {
             Some(sql) => (
@@ -348,8 +351,9 @@ impl Connection {
         self.outstanding = Some((request, purpose));
     }
 
-    /// Returns whether the implicit transaction ends before any other request is made, so that the
-    /// current request can end it.
+    /// Returns whether the next thing that needs the server is the end of the implicit transaction:
+    /// a `Sync`, or the end of a simple query. The current request can then end the transaction
+    /// too, which saves a request.
     fn is_sync_next(&self) -> bool {
         if let Some(script) = &self.script {
             return script.is_empty();
@@ -373,7 +377,8 @@ impl Connection {
         }
     }
 
-    /// Reports an error that the server has not seen, and aborts the server's transaction.
+    /// Sends the client an error that the connection has detected itself. A real server would abort
+    /// the open transaction, so a failing statement is sent to the simulated one to do the same.
     fn raise(&mut self, error: &DbError, sql: &Arc<str>) {
         self.send_error(error, sql);
         if error.class == ErrorClass::Unsupported {
@@ -386,7 +391,8 @@ impl Connection {
         }
     }
 
-    /// Fails if the transaction is aborted. Needed by operations that make no request.
+    /// Fails if the transaction is aborted. Operations that the connection answers itself must
+    /// check this, because the server does not see them.
     fn check_not_aborted(&self) -> Result<(), DbError> {
         match self.status {
             TransactionStatus::Failed => Err(DbError::postgres(
@@ -420,7 +426,8 @@ impl ClientConnection for Connection {
     }
 
     fn is_pipelining(&self) -> bool {
-        // The message that ends the group of an extended query is still queued.
+        // The `Sync` or `Flush` of an outstanding extended query is still queued, and does not
+        // count as a further request.
         let is_extended = matches!(self.outstanding, Some((ClientRequest::Extended(..), _)));
         self.inbox.groups() > usize::from(is_extended && self.script.is_none())
     }

@@ -1,4 +1,4 @@
-//! The simple query protocol, and the end of a group of messages.
+//! The simple query protocol, and the `ReadyForQuery` that follows a simple query or a `Sync`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -20,8 +20,8 @@ const GSS_REQUEST: u32 = 80_877_104;
 
 /// The settings that the client chose when it connected.
 ///
-/// The server learns them from `SET` statements. Unlike the result of a `SET`, they survive a
-/// `RESET`, so they are set again after one.
+/// They are passed to the simulated server as `SET` statements. But on a real server, startup
+/// settings survive a `RESET`, so they are set again after one.
 #[derive(Debug, Default)]
 pub(super) struct StartupSettings {
     pub(super) application_name: Option<String>,
@@ -43,7 +43,8 @@ impl StartupSettings {
         self.values.clear();
     }
 
-    /// Schedules the settings that the `RESET` statements in `sql` have reset.
+    /// Marks the startup settings that the `RESET` statements in `sql` have reset, so that they are
+    /// set again before the next request.
     pub(super) fn restore_after_reset(&mut self, sql: &str) {
         let tokens: Vec<_> = Lexer::new(sql).collect();
         for pair in tokens.windows(2).filter(|pair| pair[0].is_word("reset")) {
@@ -55,7 +56,8 @@ impl StartupSettings {
         }
     }
 
-    /// Returns the query that applies the scheduled settings, if there are any.
+    /// Returns the `SET` statements for the startup settings that have yet to be applied, if there
+    /// are any, and marks them as applied.
     pub(super) fn take_query(&mut self) -> Option<Arc<str>> {
         let names = std::mem::take(&mut self.unapplied);
         let statements: Vec<String> = names
@@ -68,7 +70,7 @@ impl StartupSettings {
 
 fn set_statement(name: &str, value: &str) -> String {
     let value = match name {
-        // `SET` would take one string for the name of one schema.
+        // `SET search_path = 'a, b'` would name a single schema, so each needs its own literal.
         "search_path" if !value.trim().is_empty() => {
             let schemas = value.split(',').map(str::trim).map(|schema| {
                 match schema
@@ -215,7 +217,8 @@ impl Connection {
         found.map(|(_, value)| &**value)
     }
 
-    /// PostgreSQL 18 introduced protocol 3.2, which differs only in allowing longer cancel keys.
+    /// Returns the newest minor version of the protocol that the server supports. PostgreSQL 18
+    /// introduced 3.2, which differs from 3.0 only in allowing longer cancel keys.
     fn newest_minor_version(&self) -> u32 {
         let version = self.reported_setting("server_version").unwrap_or_default();
         let major = version.split(|c: char| !c.is_ascii_digit()).next();

@@ -29,7 +29,8 @@ pub(super) struct Client {
     pub(super) key: (i32, i32),
     /// The request that the server is executing.
     pub(super) request: Option<ClientRequest>,
-    /// The first request of a client that is moving to the database that it has named.
+    /// The client's first request, while the client is being moved to the engine of the database
+    /// that it has named. The request is submitted there.
     pub(super) held_request: Option<ClientRequest>,
     pub(super) has_made_request: bool,
     /// The transaction status after the last request.

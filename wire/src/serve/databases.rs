@@ -1,5 +1,5 @@
 //! The databases that clients of PostgreSQL create. Each has an engine of its own, because no
-//! statement can reach from one database into another.
+//! statement can access two databases.
 
 use std::collections::VecDeque;
 use std::mem::swap;
@@ -30,7 +30,8 @@ impl<'a> Server<'a> {
         self.new_engine = Some(Box::new(new_engine));
     }
 
-    /// Calls `serve` for the first engine, and then with each created database in its place.
+    /// Calls `serve` once for each database: first for the default one, and then for each created
+    /// database, whose engine and clients are swapped into `self` for the duration of the call.
     pub(super) fn in_each_database(&mut self, mut serve: impl FnMut(&mut Self)) {
         serve(self);
         for name in self.databases.keys().cloned().collect::<Vec<_>>() {
@@ -43,7 +44,8 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Exchanges the server's parts with those stored under `name`, and returns whether it exists.
+    /// Swaps the engine, clients and closed sessions in `self` with those of the database `name`.
+    /// Returns `false` if there is no such database.
     fn exchange(&mut self, name: &str) -> bool {
         let Some(database) = self.databases.get_mut(name) else {
             return false;
@@ -54,7 +56,8 @@ impl<'a> Server<'a> {
         true
     }
 
-    /// Returns whether a new client has named a created database instead of the first engine.
+    /// Returns whether the client with this index has yet to be moved from the default database,
+    /// where every connection starts, to the created database that it has named.
     pub(super) fn belongs_elsewhere(&self, index: usize) -> bool {
         let client = &self.clients[index];
         let name = client.connection.database();
@@ -63,7 +66,8 @@ impl<'a> Server<'a> {
             && name.is_some_and(|name| self.databases.contains_key(name))
     }
 
-    /// Moves the clients whose first request was held back to their databases.
+    /// Moves each client that has named a created database, and whose first request is held back
+    /// for that reason, to that database.
     pub(super) fn hand_over_clients(&mut self) {
         while let Some(index) = self.clients.iter().position(|c| c.held_request.is_some()) {
             let mut client = self.clients.remove(index);
@@ -78,7 +82,8 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Opens a session for each client that was handed over, and submits its request.
+    /// Opens a session for each client that has just been moved to this database, and submits its
+    /// first request.
     pub(super) fn admit_clients(&mut self) {
         for index in 0..self.clients.len() {
             let Some(request) = self.clients[index].held_request.take() else {
@@ -95,8 +100,9 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Answers a request that concerns the set of databases. The engine gets all other requests, and
-    /// reports the forms of these statements that are not modeled.
+    /// Answers a request that creates, drops or lists databases. Returns `None` if the request must
+    /// go to the engine instead. That includes the forms of these statements that are not modeled,
+    /// which the engine rejects.
     pub(super) fn answer_database_statement(
         &mut self,
         index: usize,

@@ -28,7 +28,8 @@ use self::databases::Database;
 pub use self::socket::Listener;
 use crate::{Demand, Greeting, protocol_of};
 
-/// The longest wait for a socket. It bounds the delay of an idle timeout and of a request to stop.
+/// The longest time to wait for the sockets, in microseconds. An idle timeout or a request to stop
+/// is therefore noticed at most this late.
 const TICK_MICROS: i64 = 10_000;
 
 /// The reason why a server could not start or continue.
@@ -76,8 +77,8 @@ type OnUnsupported<'a> = dyn FnMut(&Arc<str>, &DbError) + 'a;
 type OnPanic<'a> = dyn FnMut(&Panic) + 'a;
 
 /// Serves `engine` on loopback while a command or a forked function runs, then terminates the
-/// remaining sessions. It can reach no other server unless `allows_network`, and no process that it
-/// starts outlives the call.
+/// remaining sessions. The program can connect to no other server unless `allows_network` is set,
+/// and no process that it starts outlives the call.
 ///
 /// # Errors
 /// Fails if the server or the command cannot be started, if the engine panics, or if `should_stop`
@@ -113,7 +114,8 @@ pub struct Server<'a> {
     engine: &'a mut BoxedEngine,
     listener: Listener,
     on_unsupported: Box<OnUnsupported<'a>>,
-    /// The limits of each statement, and the receiver of its panic, if statements are isolated.
+    /// The time and memory limits of each statement, and the callback for a panic in it, once
+    /// `isolate_statements` has been called.
     isolation: Option<(Limits, Box<OnPanic<'a>>)>,
     clients: Vec<Client>,
     /// The sessions that have ended, whose IDs are reused.
@@ -129,8 +131,10 @@ pub struct Server<'a> {
     accepted: u32,
     /// An instant, and the server's time at that instant.
     start: (Instant, i64),
-    /// The time up to which the ticks of the clock are known, and where to record later ones.
+    /// The server's time after the last call of `advance_clock`. If the clock is later now,
+    /// statements have read it since.
     seen_micros: i64,
+    /// Where to record the clock readings of statements, if the caller wants them.
     readings: Option<&'a mut Vec<i64>>,
     reported: BTreeSet<Arc<str>>,
     read_buffer: Vec<u8>,
@@ -147,8 +151,9 @@ impl fmt::Debug for Server<'_> {
 
 impl<'a> Server<'a> {
     /// Creates a server, and starts the clock of `engine` at the current time. The engine must not
-    /// have executed a statement. Running the server invalidates its marks. `on_unsupported` is
-    /// called once for each distinct statement that is answered with `unsupported`.
+    /// have executed a statement. Running the server discards the engine's undo history, so earlier
+    /// results of its `mark` become invalid. `on_unsupported` is called once for each distinct
+    /// statement that is answered with `unsupported`.
     ///
     /// # Errors
     /// Fails if the engine does not implement the protocol.
@@ -257,8 +262,9 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Serves clients while `command` runs with the variables of [`Listener::configure`].
-    /// It can reach no other server unless `allows_network`, and each attempt prints a warning.
+    /// Serves clients while `command` runs with the variables of [`Listener::configure`]. The
+    /// command can connect to no other server unless `allows_network` is set, and each denied
+    /// attempt prints a warning.
     ///
     /// # Errors
     /// Fails if the command cannot be started, or as [`run`](Self::run) does. In the second case,
@@ -308,7 +314,8 @@ impl<'a> Server<'a> {
     }
 
     fn advance_clock(&mut self) {
-        // The clock ticks at each reading.
+        // The engine advances its clock at each reading, so the times since the last call are those
+        // that statements may have read.
         let ticked = self.engine.now_micros();
         if let Some(readings) = self.readings.as_mut().filter(|_| ticked > self.seen_micros) {
             readings.extend((self.seen_micros..=ticked).take(READINGS_MAX));
@@ -377,7 +384,8 @@ impl<'a> Server<'a> {
     }
 
     fn accept(&mut self) {
-        // A connection that cannot be accepted has failed alone, or is retried in the next round.
+        // An error from `accept` is not fatal. Either it concerns only that connection, or the
+        // connection is still pending and is accepted in the next round.
         while let Ok(stream) = self.listener.accept() {
             let session = self.open_session();
             let secret = RandomState::new().hash_one(self.accepted) as i32;
@@ -397,7 +405,8 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Meets one demand of a client's connection, and returns whether anything happened.
+    /// Polls the connection of the client with this index once, and does what it asks for, such as
+    /// executing a request or closing the session. Returns whether anything happened.
     fn step(&mut self, index: usize) -> bool {
         let client = &mut self.clients[index];
         let Some(session) = client.session.filter(|_| !client.is_congested()) else {
@@ -457,7 +466,8 @@ impl<'a> Server<'a> {
             let prepared = request.prepare(protocol);
             engine.submit(session, &prepared)
         });
-        // A waiter gets its lock before a later request can compete for it.
+        // Let sessions that were waiting for a released lock take it now, before a later request
+        // can compete for it.
         self.apply_events();
     }
 
@@ -526,8 +536,9 @@ impl<'a> Server<'a> {
         has_applied
     }
 
-    /// Chooses the next event. A deadlock check waits until it is due, and the first session to find
-    /// the cycle is the victim.
+    /// Chooses the next pending server event, such as resuming a blocked statement, and returns it
+    /// with its client's index and session. A deadlock check is not chosen before it is due. The
+    /// earliest due check comes first, and its session becomes the victim.
     fn next_event(&mut self) -> Option<(ServerEvent, usize, SessionId)> {
         let mut events = Vec::new();
         self.engine.pending(&mut events);
@@ -550,7 +561,8 @@ impl<'a> Server<'a> {
             let at = self.protocol().deadlock_check_micros(check.2);
             at.is_none_or(|at| at <= now_micros).then_some((at, check))
         });
-        // The server offers no check that is later than a timeout that has expired.
+        // Preferring a due deadlock check to a timeout is safe, because the server does not list a
+        // check that is later than an expired timeout.
         let first = due_check.min().map(|(_, check)| check);
         first.or(others.first().copied())
     }

@@ -1,7 +1,9 @@
-//! Follows the transactions of a producer, to find out whether it has committed its job.
+//! Follows the transactions of a producer, the program that adds jobs to the queue, to find out
+//! whether it has committed its job.
 //!
-//! The number of written rows cannot tell that, because a producer may find that its job is a duplicate,
-//! as with `ON CONFLICT DO NOTHING`. A job counts as added when a statement that can write is committed.
+//! The number of written rows does not show that, because a producer may find that its job is a
+//! duplicate, as with `ON CONFLICT DO NOTHING`. A job counts as added when a statement that can
+//! write is committed.
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_model::sql_text::{PendingWrites, Statement, Token, Verb};
@@ -11,12 +13,14 @@ use rowlock_sql_postgres::plan::qualified::quote_identifier;
 
 use crate::explore::sql_of;
 
-/// The outcome of a producer's attempt to add a job. Of several outcomes, the one that is listed last counts.
+/// The outcome of a producer's attempt to add a job to the queue. If its statements have different
+/// outcomes, the one that is declared last in this enum applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     #[default]
     Nothing,
-    /// A query has read a table, where it may have found a duplicate of the job.
+    /// A query has read a table. The producer may have found there that the job already exists, and
+    /// skipped it.
     LookedUp,
     /// A write has failed, or has been rolled back, or has not been committed yet.
     Uncommitted,

@@ -1,17 +1,21 @@
-//! Decides whether a worker that exits may be giving up because of a fault, which is like a crash.
+//! Decides whether the exit of a worker may be due to an injected fault, such as a lost connection
+//! or a slow reply. Such an exit is treated like a crash, and not as a bug of the worker.
 
 use rowlock_model::ErrorClass;
 
 use crate::explore::tokens::SECOND;
 
-/// The shortest wait for a reply after which a program may give up, in microseconds.
+/// The shortest wait for a reply, in microseconds, that may make a program time out.
 const SHORTEST_TIMEOUT: i64 = SECOND;
 
-/// The time that a program has for shutting down, in microseconds. One that still sends statements
-/// afterward has gone on. Process managers allow 10 to 90 seconds.
+/// The time that a program has for shutting down after a fault, in microseconds. A program that
+/// still sends statements after that has recovered from the fault. Process managers allow 10 to 90
+/// seconds.
 const SHUTDOWN_PERIOD: i64 = 90 * SECOND;
 
-/// The faults from which a run has not recovered. All times are in microseconds since 1970.
+/// The recent timeout and lost connection of a worker, if any, from which it has not recovered.
+/// While there is one, an exit of the worker is attributed to that fault, and is not reported as a
+/// failure. All times are in microseconds since 1970.
 #[derive(Debug, Default)]
 pub(super) struct Excuse {
     timed_out_at: Option<i64>,
@@ -23,8 +27,9 @@ impl Excuse {
         self.timed_out_at.is_some() || self.disconnected_at.is_some()
     }
 
-    /// Notes that a request is outstanding at `now`. Only a program whose timer is due can have
-    /// given it up.
+    /// Notes that the request sent at `sent_at` is still unanswered at `now`. That counts as a
+    /// possible timeout only if one of the program's timers is due, since the program could not
+    /// have stopped waiting otherwise.
     pub(super) fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
         if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
             self.timed_out_at = Some(now);
@@ -40,7 +45,7 @@ impl Excuse {
                 self.disconnected_at = self.disconnected_at.filter(is_recent);
             }
             Some(ErrorClass::ConnectionLost) => self.disconnected_at = Some(now),
-            // This only repeats an earlier error.
+            // "Current transaction is aborted" is only a consequence of an earlier error.
             Some(ErrorClass::TransactionAborted) => {}
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
                 if now - sent_at >= SHORTEST_TIMEOUT =>

@@ -1,7 +1,8 @@
 //! The runs of one program in the live mode, and what each has done.
 //!
-//! A history is one line of inputs. The explorer can follow it again, to replay and explain a
-//! counterexample, but it cannot leave it: the run has moved on.
+//! A history is the sequence of inputs that one run has received, with the run's reaction to each.
+//! The explorer can replay a history to explain a counterexample. It cannot try another input at an
+//! earlier point, because the program is not started again for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,10 +25,12 @@ use crate::explore::virtual_clock::VirtualClock;
 use crate::explore::{Client, ProgramLimits, Stop, Transcript, sql_of};
 use crate::{Greeting, protocol_of};
 
-/// For how long a program may be run for its call stacks once the time limit has been reached.
+/// The least time for which a program may be run again to collect its call stacks, even if the time
+/// limit of the check has been reached.
 const STACKS_GRACE: Duration = Duration::from_secs(5);
 
-/// The index of a step among those of all runs of a program.
+/// Identifies a step, that is, an input and the program's reaction to it, among the steps of all
+/// runs of a program.
 pub(super) type StepId = usize;
 
 /// Something that a program reacts to.
@@ -36,7 +39,7 @@ pub(super) enum Input {
     Start,
     /// The expiry of the timers that are due.
     Timer,
-    /// The notifications in the report of this reply, on an idle session.
+    /// Notifications for the idle session with this number. They are in the `report` of the reply.
     Notification(usize, Arc<ClientReply>),
     /// A reply to the outstanding request of a session.
     Reply(usize, Arc<ClientReply>),
@@ -51,40 +54,46 @@ pub(super) struct Step {
     input: Input,
     /// When the input arrived, in microseconds since 1970.
     time: i64,
-    /// The response, if the input is one.
+    /// The response of the HTTP service, if the input is an `Input::Response`.
     exchange: Option<Exchange>,
     pub(super) behavior: Behavior,
     /// When the program's first timer is due afterward.
     pub(super) timer_due: Option<i64>,
-    /// Whether its outstanding statements only make up for polls that it has missed.
+    /// Whether the program's outstanding statements only repeat a poll that finds nothing, because
+    /// its periodic timer fires once for each tick that it missed during a pause.
     pub(super) is_catching_up: bool,
     /// Whether the program has yet to read the last [`Input::Job`].
     pub(super) has_unread_job: bool,
 }
 
-/// One run, from its start.
+/// One run of a worker or producer, with its steps since its start.
 struct History {
     program: Program,
-    /// The number of its instance, and the time of its start.
+    /// The number of the instance that this run belongs to, and the time at which the run started.
     key: (u64, i64),
     steps: Vec<StepId>,
-    /// The value of [`Histories::ends_by_itself`] at its start, which a replay must see again.
+    /// The value of [`Histories::ends_by_itself`] when the run started. It decides whether the
+    /// program is restarted after this run, so a replay must use the same value.
     ends_by_itself: bool,
-    /// `None` once it has ended, or its instance has started again.
+    /// The running program. `None` once it has ended, or a later run of the same instance has
+    /// started.
     run: Option<Run>,
 }
 
-/// All runs of one program in a series.
+/// All runs of one program in a series, which is a group of episodes that follow one start of the
+/// workers in the live mode.
 pub(super) struct Histories {
     pub(super) client: Client,
     greeting: Greeting,
     seed: SeriesSeed,
     histories: Vec<History>,
-    /// Each step, with the index of its history and its position in that.
+    /// Each step of any run, with the index of the run in `histories` and the step's index within
+    /// that run.
     steps: Vec<(Rc<Step>, usize, usize)>,
     /// The number of times that the program was started.
     pub(super) runs: u64,
-    /// Whether a run has exited successfully without a timeout or a lost connection to make it stop.
+    /// Whether the program is known to exit when its work is done: some run has exited successfully
+    /// without a preceding timeout or lost connection.
     pub(super) ends_by_itself: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Cutoff>,
@@ -112,8 +121,9 @@ fn deliver(
     run.settle(limits)
 }
 
-/// Returns whether two reactions are the same statements on the same sessions, and the same calls.
-/// Their values may differ, because the stack logger changes the random numbers of a program.
+/// Returns whether two reactions of a program send the same statements on the same sessions, and
+/// make the same number of HTTP calls. The values in the statements may differ, because logging
+/// call stacks changes the random numbers of a program.
 fn are_alike(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
         let requests = behavior.requests.iter();
@@ -144,7 +154,8 @@ impl Histories {
         self.steps.clear();
     }
 
-    /// Returns whether the program was known to end by itself when the run with this step started.
+    /// Returns whether the program was already known to exit when its work is done, at the time
+    /// when the run that contains the step `id` started.
     pub(super) fn was_known_to_end(&self, id: StepId) -> bool {
         self.histories[self.steps[id].1].ends_by_itself
     }
@@ -194,8 +205,9 @@ impl Histories {
         Ok(run)
     }
 
-    /// Returns the first step of the run of `program` that an instance starts at `time`, or `None`
-    /// if it cannot be run.
+    /// Starts `program` for the instance with this number at `time`, and returns the first step of
+    /// the run. If that run already exists, as in a replay, returns its first step without starting
+    /// anything. Returns `None` if the program cannot be run.
     pub(super) fn start(&mut self, program: Program, instance: u64, time: i64) -> Option<StepId> {
         let key = (instance, time);
         if let Some(known) = self.histories.iter().find(|history| history.key == key) {
@@ -217,8 +229,11 @@ impl Histories {
         self.extend(self.histories.len() - 1, Input::Start, None, time)
     }
 
-    /// Returns the step that follows `previous` after an input at `time`. Returns `None` if the run
-    /// cannot go on, or has had another input. `call` is the one that a response belongs to.
+    /// Gives a run the `input` at `time` after its step `previous`, and returns the next step. If
+    /// the input is the response of an HTTP service, `call` is the call that it answers.
+    ///
+    /// In a replay, the next step already exists, and is returned if its input and time are the
+    /// same. Returns `None` if they differ, or if the run cannot continue.
     pub(super) fn follow(
         &mut self,
         previous: StepId,
@@ -293,7 +308,9 @@ impl Histories {
         Vec::from_iter(origins.iter().map(|o| stack(o).unwrap_or_default()))
     }
 
-    /// Repeats the first `steps` of a history with a stack logger, for as long as the program follows.
+    /// Runs the program again with call stack logging, gives it the inputs of `steps`, and adds the
+    /// stack of each request to `logged`. Stops and returns `None` as soon as the program fails or
+    /// sends other statements than it did in `history`.
     fn log_stacks(
         &self,
         history: &History,

@@ -1,10 +1,13 @@
-//! Runs programs in the live mode: one run for each instance, with the values that it really sends.
+//! Runs programs in the live mode, which checks workers that never exit under random schedules.
+//! Each instance is one real run of the program, and its UUIDs and timestamps are not replaced by
+//! placeholders.
 //!
-//! * `history` drives the runs, and keeps the one line of inputs that each has had.
+//! * `history` drives the runs, and keeps the sequence of inputs that each has received.
 //! * `process` presents a worker, and the command that adds jobs, to the explorer.
 //! * `producer` decides when that command has added a job, and `commits` follows its transactions.
 //! * `excuse` decides whether the exit of a worker is due to a fault.
-//! * `setup` runs the setup command under virtual time, so that a seed means the same every time.
+//! * `setup` runs the setup command under virtual time, so that the same seed always gives the same
+//!   result.
 
 mod commits;
 mod excuse;
@@ -28,7 +31,8 @@ pub use self::setup::{run_setup, start_micros};
 use super::{Client, Transcript};
 use crate::Greeting;
 
-/// The inputs from which the seeds of the runs in one series are derived.
+/// The values from which the random seeds of programs are derived in one series, which is a group
+/// of episodes that follow one start of the workers.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesSeed {
     /// The seed of the check.
@@ -42,8 +46,9 @@ pub struct SeriesSeed {
 impl Client {
     /// Returns a process whose instances the live mode starts, and starts again after a crash.
     ///
-    /// A worker may ask to be told when it is idle, so that the same program serves both modes. Here it is
-    /// never told.
+    /// A worker may wait for Rowlock's idle signal, which makes it shut down in an exhaustive
+    /// search. It can do so here too, so that one program serves both modes, but the live mode
+    /// never sends the signal.
     pub fn into_worker(mut self, server: &dyn Protocol, seed: SeriesSeed) -> (ProcessSpec, Runs) {
         self.program = self.program.with_idle_signal();
         let may_fail = self.may_fail;
@@ -87,8 +92,9 @@ impl Client {
 pub struct Runs(Rc<Shared>);
 
 impl Runs {
-    /// Returns the run that leads to a step. A trace has the
-    /// [numbers](rowlock_model::inspection::Trace::last_recorded_steps) of such steps.
+    /// Returns the requests and replies of a run from its start up to the step with this number, or
+    /// `None` if there is no such step. The trace of a counterexample has the
+    /// [number](rowlock_model::inspection::Trace::last_recorded_steps) of each process's last step.
     pub fn transcript(&self, step: usize) -> Option<Transcript> {
         self.0.0.borrow().transcript(step)
     }

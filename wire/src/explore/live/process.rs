@@ -1,4 +1,4 @@
-//! The simulated processes that stand for the runs of the live mode.
+//! The simulated processes that represent running programs to the explorer in the live mode.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,8 +27,9 @@ use crate::explore::process::{Ended, report, send};
 use crate::explore::seeds::instance_number;
 use crate::explore::waiting::{cut_off, notification};
 
-/// The time that passes in a step that reads the wall clock, in microseconds. The readings of a step
-/// ascend by less, so no clock is ever behind a time that it could have seen.
+/// How far the simulated clock advances, in microseconds, whenever a program has read its wall
+/// clock in reaction to an input. The program's own readings increase by less than this, so the
+/// server's clock is never behind a timestamp that the program has sent.
 const READING_MICROS: u32 = 1_000;
 
 type Reply = (usize, SimSession, Arc<ClientReply>);
@@ -38,7 +39,7 @@ enum Arrival {
     Reply(Reply),
     Hold,
     HeldReply,
-    /// The waiting call at this position is made.
+    /// The explorer has scheduled the waiting HTTP call with this index.
     Call(usize),
     Notification((usize, Arc<ClientReply>)),
     Timer,
@@ -49,21 +50,25 @@ enum Arrival {
 /// How a run has ended.
 struct Ending {
     exit: Exit,
-    /// Whether it has just lost a connection or timed out. Exiting then is like a crash.
+    /// Whether the program had just lost a connection or timed out. Its exit is then treated like a
+    /// crash, and not as a bug.
     is_excused: bool,
     /// The end of its output.
     output: String,
 }
 
 impl Ending {
-    /// Returns whether a process manager would start the program again. A worker may shut down in good
-    /// order after a fault, but a program that `ends_by_itself` has simply finished its work.
+    /// Returns whether a process manager would start the program again. It would after a failure,
+    /// and after a clean shutdown that a lost connection or a timeout has caused. But if the
+    /// program is known to exit when its work is done (`ends_by_itself`), a successful exit is
+    /// taken to mean just that.
     fn needs_restart(&self, ends_by_itself: bool) -> bool {
         self.exit != Exit::Success || (self.is_excused && !ends_by_itself)
     }
 }
 
-/// A producer has not added its job, and nothing but further input could wake it.
+/// The error that a producer, the program that adds jobs, has not added its job and never will: it
+/// has no request outstanding and no timer, and only waits for more standard input.
 #[derive(Debug)]
 struct Stalled {
     /// The end of its output.
@@ -96,7 +101,9 @@ pub(super) async fn work(
     Ended(ending.exit.failure().filter(|_| !is_accepted))
 }
 
-/// Adds a job whenever the scheduler asks for one. Starts the program for it, unless that still runs.
+/// Runs the producer, the program that adds a job whenever the scheduler asks for one. If the
+/// program is still running from an earlier job, it gets the job's number on its standard input.
+/// Otherwise it is started with `program_for`.
 pub(super) async fn produce(
     histories: &RefCell<Histories>,
     worker: Worker,
@@ -136,7 +143,8 @@ pub(super) async fn produce(
     }
 }
 
-/// Waits for one of `actions`, or forever if there is none. Returns its position.
+/// Waits until the explorer chooses one of `actions`, and returns its index. Waits forever if there
+/// is none.
 async fn perform(host: &SimHost, step: &str, actions: Vec<ClientAction>) -> usize {
     if actions.is_empty() {
         return pending().await;
@@ -163,8 +171,10 @@ async fn await_next_job(host: &SimHost, next: Option<u32>) -> u32 {
     job
 }
 
-/// Carries out the steps of a run from `next` on, until it exits. `idle` are its open sessions.
-/// `producer` is present if the program adds the jobs.
+/// Relays between a running program and the simulation, from the step `next` until the program
+/// exits: sends its requests to the simulated server, and gives it the replies, notifications and
+/// timers that the explorer schedules. `idle` has its open sessions by number. `producer` is
+/// present if the program is the one that adds jobs.
 async fn follow(
     histories: &RefCell<Histories>,
     host: &SimHost,

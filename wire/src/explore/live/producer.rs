@@ -13,17 +13,19 @@ use super::commits::Outcome;
 /// How far a producer has come with a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The command has the number in place of `{n}`, so this run gets no line and no other job.
+    /// The job's number replaces `{n}` in the command. This run of the command gets nothing on its
+    /// standard input, and adds no other job.
     InArguments,
-    /// The line is held back until the producer is idle. For example, Node.js's `readline` drops a
-    /// line that arrives while the program is still connecting.
+    /// The job's number has yet to be written to the producer's standard input. That waits until
+    /// the producer is idle, because Node.js's `readline`, for example, drops a line that arrives
+    /// while the program is still connecting.
     Due,
     Written,
     Read,
     Added,
 }
 
-/// The progress of one run of a producer.
+/// The progress of one run of a producer, the program that adds jobs to the queue.
 #[derive(Debug)]
 pub(super) struct Producer {
     /// The job for which the run was started.
@@ -48,8 +50,10 @@ impl Producer {
         }
     }
 
-    /// Moves to the next stage if the state of the program allows it. The program `is_idle` if it has no
-    /// request outstanding. Returns the number of a job if that is to be written to its input now.
+    /// Moves to the next stage if the state of the program allows it. `is_idle` says that the
+    /// program has no request outstanding, and `has_unread_job` that it has not read the last line
+    /// of its standard input. Returns a job's number if the caller must now write it to the
+    /// standard input.
     pub(super) fn advance_stage(&mut self, is_idle: bool, has_unread_job: bool) -> Option<u32> {
         match self.stage {
             Stage::Due if is_idle => {
@@ -66,8 +70,9 @@ impl Producer {
         None
     }
 
-    /// Records the outcome of a request. Before the program has read its line, the request can only
-    /// concern the job for which the run was started.
+    /// Records the outcome of one of the producer's requests. If the producer has not yet read the
+    /// current job's number, the request cannot concern that job, and is ignored. The first job is
+    /// the exception, because a program may add it without reading its standard input.
     pub(super) fn record_outcome(&mut self, outcome: Outcome) {
         if self.stage == Stage::Read || self.job == self.first_job {
             self.outcome = self.outcome.max(outcome);
@@ -78,15 +83,18 @@ impl Producer {
         match self.outcome {
             _ if self.stage == Stage::Added => true,
             Outcome::Committed | Outcome::Duplicate => true,
-            // The first job cannot be a duplicate of an earlier one.
+            // The producer may have looked the job up and skipped it as a duplicate. That is
+            // impossible for the first job.
             Outcome::LookedUp => self.job > 1,
-            // A command that has worked for the first number may ignore a later one.
+            // A command that has added job 1 evidently works, so it may skip a later job on
+            // purpose.
             Outcome::Nothing => self.job > 1 && self.stage == Stage::InArguments,
             Outcome::Uncommitted => false,
         }
     }
 
-    /// Returns whether the program has been given a line, and has yet to add that job.
+    /// Returns whether a job's number has been written to the program's standard input, and the
+    /// program has yet to add that job.
     pub(super) fn has_pending_line(&self) -> bool {
         matches!(self.stage, Stage::Written | Stage::Read)
     }

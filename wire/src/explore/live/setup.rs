@@ -1,7 +1,8 @@
 //! Gives the live mode the same initial state in every check.
 //!
-//! What a worker does can depend on the age of a row and on the time of day, as a periodic task
-//! does. So the clock starts at a fixed time of day, and the setup command runs on that clock.
+//! What a worker does can depend on the age of a row and on the time of day, for example if it has
+//! a periodic task. So the clock starts at a fixed time of day, and the setup command runs on that
+//! clock.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +20,8 @@ use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
 use crate::{Greeting, protocol_of};
 
-/// The number of timers after which a setup command is taken to wait for something outside.
+/// The number of expired timers after which a setup command is assumed to be waiting for something
+/// outside of Rowlock, so that running it under virtual time is abandoned.
 const TIMERS_MAX: usize = 1_000;
 
 /// Returns noon of the current day in UTC, in microseconds since 1970.
@@ -33,9 +35,10 @@ fn server(db: &mut BoxedEngine) -> &mut dyn Protocol {
 
 /// Runs a setup command under virtual time, on a server whose clock has been started.
 ///
-/// Returns `None` unless it succeeds without a statement that waits or that the simulator does not
-/// support. The server is then in an unknown state, and [`serve_command`](crate::serve_command)
-/// can run the command on another, or say what is wrong.
+/// Returns `None` if the command fails, or sends a statement that blocks or that the simulator does
+/// not support. The server is then in an unknown state. The caller can run the command on a new
+/// server with [`serve_command`](crate::serve_command), which uses the real clock and reports
+/// errors.
 pub fn run_setup(
     db: &mut BoxedEngine,
     program: Program,
@@ -68,7 +71,8 @@ pub fn run_setup(
             closed.push(session);
         }
         requests.extend(behavior.requests);
-        // The readings of one step ascend for up to a millisecond.
+        // The program's clock readings since its last input can be up to a millisecond ahead, so
+        // advance the server's clock past them.
         let now = db.now_micros() + i64::from(behavior.has_read_clock) * 1_000;
         db.set_now_micros(now);
         let Some((at, request)) = requests.pop_front() else {

@@ -1,10 +1,13 @@
-//! Pairs the requests of a late run with those of a recorded history, although its pool may have replaced
-//! connections.
+//! Pairs the requests of a *late run* with those of a recorded history. A late run gets the
+//! recorded inputs again after long pauses, to test whether the program notices pauses. Its
+//! connection pool may replace old connections during a pause, which by itself must not count as a
+//! difference.
 //!
-//! A new connection stands in for an old one only if nothing is lost with that: neither has a transaction,
-//! a lock or another object, the same requests have made their settings, and no later statement reads a
-//! value of the session, such as `currval()`. Once a run has replaced a connection, it may
-//! send [upkeep](super::upkeep) that the history lacks, and omit upkeep that it has.
+//! A new connection is equivalent to an old one only if no state is lost: neither has a
+//! transaction, a lock or another session object, the same requests have made their settings, and
+//! no later statement reads a value of the session, such as `currval()`. Once a run has replaced a
+//! connection, it may send [upkeep](super::upkeep), such as `SET` statements and pings, that the
+//! history lacks, and omit upkeep that the history has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,8 @@ use crate::explore::tokens::Tokens;
 /// The state in which a session differs from a new one, as far as its replies show.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Condition {
-    /// The requests that have changed its settings, in order and without their tokens.
+    /// The requests that have changed the session's settings, in order, with their UUIDs and
+    /// timestamps masked.
     pub(super) settings: Vec<ClientRequest>,
     status: TransactionStatus,
     mysql_status: SessionStatus,
@@ -43,7 +47,8 @@ impl Condition {
         self.has_replied = true;
     }
 
-    /// Makes the reply to a statement on another session leave a session in this condition.
+    /// Adapts a reply that was obtained on another session for use on this one, by giving it this
+    /// session's transaction status and clearing the other session's objects.
     pub(super) fn adapt(&self, reply: &mut ClientReply) {
         let report = &mut reply.report;
         report.has_session_objects = false;
@@ -54,15 +59,19 @@ impl Condition {
         }
     }
 
-    /// Returns whether only its settings would be lost with the session.
+    /// Returns whether the session has no transaction, lock or other object, so that closing it
+    /// would lose only its settings.
     pub(super) fn is_replaceable(&self) -> bool {
         self.status == TransactionStatus::Idle && !self.has_objects
     }
 
-    /// Returns the kind of upkeep that a request is on this session. In a transaction, a setting can be
-    /// one that the work relies on, such as `SET LOCAL lock_timeout`, and a lookup can take the snapshot
-    /// that the work then reads. Preparing a statement of the work takes it too, but just before that
-    /// statement would.
+    /// Returns the kind of connection upkeep, such as a ping or a `SET`, that `request` is on this
+    /// session, or `None` if it may affect the program's real work.
+    ///
+    /// Inside a transaction, fewer requests are upkeep. A setting can be one that the work relies
+    /// on, such as `SET LOCAL lock_timeout`. A lookup such as `SELECT 1` can take the snapshot that
+    /// the work then reads. Preparing one of the work's own statements takes the snapshot too, but
+    /// is harmless, because executing that statement would take it a moment later.
     pub(super) fn upkeep(&self, request: &ClientRequest, dialect: Dialect) -> Option<Upkeep> {
         Upkeep::of(request, dialect).filter(|kind| match kind {
             Upkeep::Lookup if self.awaits_snapshot => {
@@ -77,10 +86,11 @@ impl Condition {
 /// The sessions of one run.
 #[derive(Default)]
 struct Sessions {
-    /// The conditions of the sessions that it has ever had.
+    /// The state of every session that the run has opened, including the closed ones, by number.
     conditions: BTreeMap<usize, Condition>,
     closed: usize,
-    /// The number of closed sessions that were not replaceable.
+    /// The number of sessions that were closed while they had a transaction, a lock or another
+    /// object.
     lost: usize,
 }
 
@@ -101,7 +111,8 @@ impl Sessions {
     }
 }
 
-/// The correspondence between a late run and the steps of a history so far.
+/// Matches the requests of a recorded history with those of a late run, which repeats that history
+/// with long pauses. The late run may use other connections, because its pool replaces old ones.
 pub(super) struct Alignment {
     compares_values: bool,
     recorded: Sessions,
@@ -110,11 +121,14 @@ pub(super) struct Alignment {
     partners: BTreeMap<usize, usize>,
     /// The recorded requests that await their replies, by session.
     outstanding: BTreeMap<usize, ClientRequest>,
-    /// The sessions among those whose requests the late run has omitted.
+    /// The recorded sessions whose outstanding request is connection upkeep, such as a ping, that
+    /// the late run has not sent.
     omitted: BTreeSet<usize>,
-    /// The recorded sessions whose requests the late run has not all sent on one session.
+    /// The recorded sessions whose requests the late run has spread over several sessions, or has
+    /// partly omitted.
     moved: BTreeSet<usize>,
-    /// Whether a recorded reply has depended on the state of such a session.
+    /// Whether a recorded reply has depended on session state, as that of `currval()` does, on a
+    /// session in `moved`. The late run would really have got another reply.
     has_wrong_reply: bool,
     /// The actions of the late run that are not paired with a recorded step yet.
     pub(super) unpaired: Behavior,
@@ -151,19 +165,23 @@ impl Alignment {
         matches!(input, Input::Reply(session, _) if self.omitted.contains(session))
     }
 
-    /// Returns whether the late run has done something that is not paired yet.
+    /// Returns whether the late run has done something that no recorded step so far matches, such
+    /// as sending a request or closing a session that held a lock.
     pub(super) fn is_ahead(&self) -> bool {
         self.late.lost > self.recorded.lost || !effects(&self.unpaired, false).is_empty()
     }
 
-    /// Returns whether the late run has closed or opened more sessions than the history, now or earlier.
+    /// Returns whether the pool of the late run has replaced a connection: at some point, the run
+    /// has closed or opened more sessions than the recorded history.
     pub(super) fn has_replaced(&self) -> bool {
         self.has_replaced
             || self.late.closed > self.recorded.closed
             || self.late.conditions.len() > self.recorded.conditions.len()
     }
 
-    /// Begins a recorded step. Returns the input for the late run, or `None` if it needs none.
+    /// Begins matching the recorded step with this `input` and reaction. Returns the input to give
+    /// the late run, with the session number translated. Returns `None` if the run needs no input,
+    /// for example because it has not sent the request that the input answers.
     pub(super) fn begin_step(&mut self, input: &Input, recorded: &Behavior) -> Option<Input> {
         self.has_replaced = self.has_replaced();
         let own = match input {
@@ -200,14 +218,17 @@ impl Alignment {
         unpaired.exit = behavior.exit.or(unpaired.exit.take());
     }
 
-    /// Returns whether a session of the late run continues a recorded one, or both are new.
+    /// Returns whether the session `late` of the late run has sent the previous request of the
+    /// session `recorded`, or both sessions are new.
     fn are_same(&self, recorded: usize, late: usize) -> bool {
         let old = &self.recorded.conditions[&recorded];
         let new = &self.late.conditions[&late];
         self.partners.get(&recorded) == Some(&late) || (!old.has_replied && !new.has_replied)
     }
 
-    /// Returns whether a session of the late run can stand in for a recorded one.
+    /// Returns whether a request on the session `late` of the late run is equivalent to one on the
+    /// session `recorded`. They must have the same settings, and either correspond to each other
+    /// already, or both have no transaction, lock or other object.
     fn are_equivalent(&self, recorded: usize, late: usize) -> bool {
         let old = &self.recorded.conditions[&recorded];
         let new = &self.late.conditions[&late];
@@ -215,7 +236,8 @@ impl Alignment {
         old.settings == new.settings && (self.are_same(recorded, late) || is_replacement)
     }
 
-    /// Returns the position of the unpaired counterpart of each request of a recorded step.
+    /// For each request of a recorded step, returns the index of the matching request of the late
+    /// run in `unpaired.requests`, or `None` if there is none.
     fn counterparts(&self, recorded: &Behavior) -> Vec<Option<usize>> {
         let effect = |request| {
             let effect = effect_of(request, recorded.dialect, self.compares_values);
@@ -236,8 +258,9 @@ impl Alignment {
         found
     }
 
-    /// Returns a request of upkeep that the late run has sent and a recorded step lacks, with its session
-    /// and the condition of that.
+    /// Returns a request that the late run has sent only to maintain a connection, such as a ping
+    /// or a `SET`, and that the `recorded` step lacks. It comes with the number and the state of
+    /// its session. Returns `None` unless the run has replaced a connection.
     pub(super) fn extra_upkeep(
         &self,
         recorded: &Behavior,
@@ -255,7 +278,8 @@ impl Alignment {
         })
     }
 
-    /// Records the reply to the [extra upkeep](Self::extra_upkeep) on a session of the late run.
+    /// Records the reply to a request that [`extra_upkeep`](Self::extra_upkeep) has returned, and
+    /// removes that request from the unpaired ones.
     pub(super) fn note_upkeep(&mut self, session: usize, reply: &ClientReply) {
         let requests = &mut self.unpaired.requests;
         let at = requests.iter().position(|(sender, _)| *sender == session);
@@ -263,7 +287,8 @@ impl Alignment {
         let condition = self.late.conditions.entry(session).or_default();
         let had_objects = condition.has_objects;
         condition.note_reply(&request, reply);
-        // The reply was made for another session.
+        // The reply was obtained on another session, so it does not show the locks and other
+        // objects of this one.
         condition.has_objects |= had_objects;
     }
 
@@ -272,7 +297,8 @@ impl Alignment {
         condition.upkeep(request, self.unpaired.dialect).is_some()
     }
 
-    /// Returns whether a recorded step does more than upkeep.
+    /// Returns whether a recorded step does anything besides maintaining connections with pings,
+    /// settings and type lookups.
     pub(super) fn has_work(&self, recorded: &Behavior) -> bool {
         let mut work = recorded.clone();
         work.requests
@@ -280,8 +306,9 @@ impl Alignment {
         !effects(&work, false).is_empty()
     }
 
-    /// Ends a recorded step. Returns the part of the late run that corresponds to it, with its requests in
-    /// the recorded order, or `None` if the run has departed from the history.
+    /// Finishes matching a recorded step. Returns the actions of the late run that correspond to
+    /// it, with the requests in the recorded order, or `None` if the run has behaved differently
+    /// from the recording.
     pub(super) fn end_step(&mut self, input: &Input, recorded: &Behavior) -> Option<Behavior> {
         if self.has_wrong_reply {
             return None;
@@ -312,7 +339,9 @@ impl Alignment {
         paired.calls = take_first(&mut rest.calls, recorded.calls.len());
         paired.responses = take_first(&mut rest.responses, recorded.responses.len());
         paired.exit = rest.exit.take_if(|_| recorded.exit.is_some());
-        // The history may still have to get through upkeep, or through a timer of its own pool.
+        // The late run may be ahead of the recording if the recording still has to finish
+        // connection upkeep that the late run has omitted, or if this step is only a timer of the
+        // recorded run's pool.
         let may_be_ahead = !self.omitted.is_empty()
             || (*input == Input::Timer && self.has_replaced() && !self.has_work(recorded));
         let is_level = effects(&rest, false).is_empty() && self.late.lost == self.recorded.lost;

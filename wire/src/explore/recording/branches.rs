@@ -9,11 +9,13 @@ use rowlock_model::note::Note;
 use super::{Input, Node, Recording};
 use crate::explore::sql_of;
 
-/// The number of branching points that a stopped search names.
+/// The number of causes of reruns that are listed when a search stops at a limit.
 const BRANCHES_SHOWN: usize = 3;
 
 impl Recording {
-    /// Describes the difference between the input of `branch` and those of its `earlier` siblings.
+    /// Describes why the program had to be run again for the node `branch`, by comparing its input
+    /// with the inputs of its `earlier` siblings. The text completes a note that ends in "were
+    /// for".
     fn describe_branch(&self, branch: &Node, earlier: &[&Input]) -> Option<String> {
         let (parent, input) = branch.parent.as_ref()?;
         let is_on = |session: usize| {
@@ -39,7 +41,9 @@ impl Recording {
         })
     }
 
-    /// Returns notes on the causes for which the program had to be run again most often, and for long.
+    /// Returns notes on the most frequent causes for which the program had to be run again, such as
+    /// different results of one statement. They help the user to see why a search has reached a
+    /// limit.
     pub(in crate::explore) fn branch_notes(&self) -> Vec<Note> {
         let mut inputs = vec![Vec::new(); self.nodes.len()];
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();

@@ -28,7 +28,8 @@ pub(in crate::explore) fn results(response: &Response) -> &[QueryResult] {
     }
 }
 
-/// Removes the timestamps. A UUID may be all that tells two jobs apart.
+/// Returns `data` with all timestamps set to zero. UUIDs are kept, because they may be all that
+/// distinguishes two jobs.
 pub(in crate::explore) fn timeless<T: Tokens>(data: &T) -> T {
     data.map_tokens(&mut |token| match token {
         Token::Timestamp(_) => Token::Timestamp(0),
@@ -54,8 +55,8 @@ pub(in crate::explore) fn kind_of(request: &ClientRequest, dialect: Dialect) -> 
     hash_of(Vec::from_iter(words.filter(is_name)))
 }
 
-/// Hashes the arguments, strings and numbers of a request, apart from tokens. Names are left out,
-/// because drivers number their savepoints, cursors and prepared statements.
+/// Hashes the arguments, strings and numbers of a request, apart from UUIDs and timestamps. Names
+/// are left out, because drivers number their savepoints, cursors and prepared statements.
 fn values(request: &ClientRequest, dialect: Dialect) -> u64 {
     let mut hasher = DefaultHasher::new();
     let request = request.masked();
@@ -74,13 +75,15 @@ fn values(request: &ClientRequest, dialect: Dialect) -> u64 {
     hasher.finish()
 }
 
-/// Hashes the effect of a request.
+/// Hashes the keywords and names of a request, and also its values if `compares_values` is set.
+/// UUIDs and timestamps are always ignored.
 pub(super) fn effect_of(request: &ClientRequest, dialect: Dialect, compares_values: bool) -> u64 {
     let values = compares_values.then(|| values(request, dialect));
     hash_of((kind_of(request, dialect), values))
 }
 
-/// Hashes each effect of a behavior, on whichever connection.
+/// Returns a hash for each observable action in a behavior: its requests, reported events, HTTP
+/// calls, HTTP response statuses and exit. The connection on which a request is sent is ignored.
 pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let requests = behavior.requests.iter().map(|(_, request)| request);
     let requests = requests.map(|request| effect_of(request, behavior.dialect, compares_values));
@@ -122,8 +125,9 @@ impl Recording {
         &request.expect("a reply follows a request").1
     }
 
-    /// Hashes an input at `node` with the request that it answers and the reaction to it. Two rounds of
-    /// a loop that waits for something have the same hashes.
+    /// Hashes an input that arrives at `node`, the request that it answers, and the program's
+    /// reaction to it, ignoring the timestamps in requests and replies. Two rounds of a polling
+    /// loop that finds nothing new have the same hashes.
     pub(super) fn content(&self, node: NodeId, input: &Input, behavior: &Behavior) -> u64 {
         let stimulus = match input {
             Input::Reply(session, reply) => {

@@ -1,5 +1,6 @@
-//! Leads a program along a recorded history at later times, and serves the connections that its pool
-//! opens in place of those that have become too old.
+//! Makes a *late run*: runs a program again with the inputs of a recorded history, but after long
+//! pauses, to test whether it notices them. Its pool may replace connections that have become too
+//! old, so this module also answers the requests that set up the new connections.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +14,31 @@ use super::{Input, NodeId, Recording, Step};
 use crate::explore::Stop;
 use crate::explore::run::{Behavior, Run, Waking};
 
-/// The number of requests of upkeep, and of timers that do nothing else, after which a step counts as
-/// having departed. A program may ping in an endless loop.
+/// The limit on connection upkeep within one step of a late run: on requests such as pings, and on
+/// timers that cause nothing else. Beyond it, the run counts as differing from the recording.
+/// Without a limit, a program could ping in an endless loop.
 const UPKEEP_MAX: usize = 200;
 
-/// The reaction of a late run to the input of a recorded step.
+/// How a late run, which repeats a recorded history with long pauses, has reacted to the input of
+/// one recorded step.
 pub(super) enum Reaction {
-    /// It has the recorded effects. These are its own, in the recorded order.
+    /// The run has done the same as the recorded one. The value has the run's own requests, in the
+    /// recorded order.
     Same(Behavior),
-    /// It has these other effects, or the same ones on a session that differs from the recorded one.
+    /// The run has done these other things, or the same things on a session that is not equivalent
+    /// to the recorded one.
     Other(Behavior),
 }
 
-/// A run that gets the inputs of a recorded history.
+/// A run that gets the inputs of a recorded history again, but after long pauses. If it behaves
+/// differently, the program notices pauses, and the search must explore them.
 pub(super) struct LateRun<'a> {
     pub(super) run: Run,
     follower: Follower<'a>,
 }
 
-/// Everything about a [`LateRun`] but its process.
+/// The state of a [`LateRun`] apart from the running program, so that the two can be borrowed
+/// separately.
 struct Follower<'a> {
     recording: &'a Recording,
     path: &'a [NodeId],
@@ -40,7 +47,9 @@ struct Follower<'a> {
 }
 
 impl<'a> LateRun<'a> {
-    /// Starts the program `delay` microseconds late. `server` is in the initial state of the search.
+    /// Starts the program with its clock `delay` microseconds later than in the recorded history
+    /// `path`. `server` must be in the initial state of the search. It answers the setup requests
+    /// of new connections.
     pub(super) fn start(
         recording: &'a Recording,
         path: &'a [NodeId],
@@ -63,13 +72,13 @@ impl<'a> LateRun<'a> {
         self.follower.alignment.omits(input)
     }
 
-    /// Returns whether the run has done something that the steps so far lack.
+    /// Returns whether the run has done something that none of the recorded steps so far has.
     pub(super) fn is_ahead(&self) -> bool {
         self.follower.alignment.is_ahead()
     }
 
-    /// Expires the timers that are due until `time`, and returns the first reaction that is more than
-    /// upkeep.
+    /// Expires the timers that are due until `time`, and returns the first reaction to one that
+    /// does more than maintain connections with pings, settings and type lookups.
     pub(super) fn expire_until(&mut self, time: i64) -> Result<Option<Behavior>, Stop> {
         let follower = &mut self.follower;
         let recording = follower.recording;
@@ -120,14 +129,17 @@ impl<'a> LateRun<'a> {
         })
     }
 
-    /// See [`bind_symbols`].
+    /// Stores the UUIDs and timestamps that this run has sent in `actual` as the values of the
+    /// placeholders of `step`. Returns whether that was possible. See [`bind_symbols`].
     pub(super) fn bind_symbols(&mut self, actual: &Behavior, step: &Step) -> bool {
         bind_symbols(&mut self.run, actual, step)
     }
 }
 
 impl Follower<'_> {
-    /// Answers the upkeep that the run sends beyond a recorded step, as far as its replies are known.
+    /// Answers the pings, settings and type lookups that the run sends on top of the `recorded`
+    /// step. Each reply comes from the recording, or else from the server in its initial state.
+    /// Stops at a request for which no reliable reply is available.
     fn serve_upkeep(&mut self, run: &mut Run, recorded: &Behavior) -> Result<(), Stop> {
         for _ in 0..UPKEEP_MAX {
             let Some((session, request, condition)) = self.alignment.extra_upkeep(recorded) else {
@@ -155,8 +167,8 @@ impl Follower<'_> {
     }
 }
 
-/// Returns the reply that a request of upkeep gets from `server`, on a new session with the settings of
-/// `condition`.
+/// Returns the reply that a ping, setting or type lookup gets from `server`, on a new session with
+/// the settings of `condition`. Returns `None` for any other request.
 ///
 /// A driver may look up a type in another way than any history has, for example by its OID where an earlier
 /// statement had already asked for it by name.
@@ -209,8 +221,8 @@ impl Recording {
         Some((*session, self.request_of(*parent, *session), reply))
     }
 
-    /// Returns the successful reply that a request of upkeep gets in a history, on a session with the
-    /// settings of `condition`.
+    /// Looks in the history `path` for the same ping, setting or type lookup as `request`, on a
+    /// session with the settings of `condition`. Returns its reply if it has succeeded.
     fn recorded_upkeep(
         &self,
         path: &[NodeId],
@@ -232,8 +244,8 @@ impl Recording {
         None
     }
 
-    /// Returns whether no history has another result for a request. One has if the programs change the
-    /// types that the request looks up.
+    /// Returns whether every successful recorded reply to `request` has the same result as `reply`.
+    /// The results can differ if the programs alter the types that the request looks up.
     fn is_undisputed(&self, request: &ClientRequest, reply: &ClientReply) -> bool {
         let is_other = |other: &Response| other.error().is_none() && *other != reply.response;
         let mut exchanges = (0..self.nodes.len()).filter_map(|id| self.exchange_before(id));

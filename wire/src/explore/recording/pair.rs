@@ -1,4 +1,5 @@
-//! Advances the two runs of a pair, at the same time where they cannot disturb each other.
+//! Advances a pair: the two runs of a program that get the same inputs, and whose comparison
+//! reveals generated values. They run in parallel if they cannot disturb each other.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -14,10 +15,10 @@ use crate::explore::{ProgramLimits, Stop};
 /// A pause that makes the readings of a millisecond clock before and after it differ.
 const CLOCK_GAP: Duration = Duration::from_micros(1_100);
 
-/// The stack of the thread for the second run, which is as large as that of a main thread.
+/// The stack size of the thread for the second run. It is as large as that of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-/// The settings that any thread needs to advance a run.
+/// Gives inputs to runs. Unlike a `Recording`, it can be shared between threads.
 #[derive(Clone, Copy)]
 pub(super) struct Driver<'a> {
     pub(super) limits: &'a ProgramLimits,
@@ -70,8 +71,9 @@ impl Recording {
         }
     }
 
-    /// Returns whether the runs of a pair may advance at the same time. Readings of a real clock
-    /// must be apart, and the runs must not meet in a service.
+    /// Returns whether the two runs of a pair may advance at the same time. They may not with the
+    /// real clock, because their readings must differ to be recognized as readings. Nor may they if
+    /// they can reach a service, where they could affect each other.
     fn is_parallel(&self) -> bool {
         self.has_virtual_time() && !self.supervision.allow_network && !self.program.has_services()
     }
@@ -83,7 +85,8 @@ impl Recording {
         }
     }
 
-    /// Starts a pair, and returns it with its first behaviors.
+    /// Starts the two runs that record a history together, and returns them with what each does
+    /// before its first input.
     pub(super) fn start_pair(
         &self,
         time: i64,
@@ -121,7 +124,8 @@ impl Recording {
         Ok([advance(0)?, advance(1)?])
     }
 
-    /// Starts a new pair and leads it along `path`, checking that it behaves as recorded.
+    /// Starts two new runs and gives them the recorded inputs of `path`, checking that both behave
+    /// as recorded.
     pub(super) fn repeat(&self, path: &[NodeId], sharing: Sharing) -> Result<[Run; 2], Stop> {
         let start = |side| self.start(side, self.nodes[path[0]].time, sharing);
         let mut pair = [start(0)?, start(1)?];
@@ -132,7 +136,8 @@ impl Recording {
         };
         let steps: Vec<(&Input, i64, &Step)> = path.iter().map(edge).collect();
         let driver = self.driver();
-        // A step that all instances share may also differ because of the seed.
+        // If a step that was recorded for all instances differs now, the cause may be this pair's
+        // seed rather than nondeterminism. That is checked at the end.
         let is_shared = |id: &NodeId| self.nodes[*id].sharing == Sharing::All;
         let shared = path.iter().take_while(|id| is_shared(id)).count();
         let is_concrete = matches!(sharing, Sharing::Concrete(_));

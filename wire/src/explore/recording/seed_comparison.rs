@@ -1,7 +1,11 @@
-//! Leads a program along a recorded history with other seeds, to find its small choices.
+//! Repeats a recorded history with other random seeds, to find a program's *small choices*: random
+//! decisions among a few alternatives, such as which row to take. Two instances can make the same
+//! small choice and conflict, so the search must try several seeds.
 //!
-//! Two runs make the same small choices if their requests, events and answers have the same words,
-//! apart from tokens. A token is a long word that looks random and that no reply has offered.
+//! Random *tokens*, such as session keys, also differ between seeds, but never collide. Here a
+//! token is a long word that looks random and that has not come from the database. Two runs make
+//! the same small choices if their requests, events and answers have the same words, apart from
+//! tokens.
 
 use std::collections::{BTreeSet, HashSet};
 use std::mem::discriminant;
@@ -16,28 +20,33 @@ use crate::explore::run::{Behavior, Run, Waking};
 use crate::explore::tokens::{Token, Tokens};
 use crate::explore::{ProgramLimits, Stop, http};
 
-/// The numbers of the seeds that the second runs of shared pairs have in turn.
+/// The numbers of the random seeds that the second run of a pair cycles through, when the pair
+/// records a history for all instances.
 const COMPANIONS: Range<u64> = 64..100;
 
 /// The numbers of the seeds that only a [`SeedComparison`] tries.
 const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
 
-/// The largest number of histories in which a choice is sought, and the number of runs for each.
+/// The largest number of recorded histories that are repeated with other seeds to look for a random
+/// choice.
 const HISTORIES_MAX: usize = 3;
+/// The number of other seeds with which each of those histories is repeated.
 const SCOUTS: usize = 2;
 
-/// The least length of a token.
+/// The length from which a word can be a random token, such as a session key.
 const TOKEN_LENGTH: usize = 6;
 
 #[derive(Clone, Debug)]
 struct Word {
     text: String,
-    /// Whether it is long enough for a token, and does not come from the database.
+    /// Whether the word could be a random token: it is long enough, and has not come from the
+    /// database.
     may_be_token: bool,
     is_token: bool,
 }
 
-/// Splits a text at the characters that common encodings of tokens lack. Times are left out.
+/// Splits a text into words, with all timestamps set to zero. Characters that occur in common
+/// encodings of random tokens, such as the `+` and `/` of Base64, do not end a word.
 fn words(text: &str) -> Vec<String> {
     let timeless = Arc::<str>::from(text).map_tokens(&mut |token| match token {
         Token::Timestamp(_) => Token::Timestamp(0),
@@ -63,8 +72,9 @@ fn looks_random(word: &str) -> bool {
         || has_run(|c| c.is_ascii_alphanumeric(), 16)
 }
 
-/// Returns the words of a behavior, without the length of its sleep. `offered` has those that came
-/// from the database.
+/// Describes a behavior as a list of words, and marks those that look like random tokens. The
+/// length of a sleep is omitted. `offered` has the words that came from the database, which never
+/// count as tokens.
 fn outline(behavior: &Behavior, offered: &HashSet<String>) -> Vec<Word> {
     let statuses = http::statuses(&behavior.responses);
     let rest = Behavior {
@@ -84,7 +94,8 @@ fn outline(behavior: &Behavior, offered: &HashSet<String>) -> Vec<Word> {
     words(&text).into_iter().map(classify).collect()
 }
 
-/// Returns whether two outlines differ only in tokens. Some tokens look like names by chance.
+/// Returns whether two lists of words differ only in random tokens. It is enough that one of two
+/// differing words looks random, because a token can look like a name by chance.
 fn agree(a: &[Word], b: &[Word]) -> bool {
     let is_alike = |(a, b): (&Word, &Word)| {
         a.text == b.text || (a.may_be_token && b.may_be_token && (a.is_token || b.is_token))
@@ -112,24 +123,28 @@ fn received(input: &Input) -> Vec<String> {
         .collect()
 }
 
-/// Where a run first departs from the recorded history: the index of the step, and its outline.
+/// Where a run with another seed first differs from the recorded history: the index of the step,
+/// and the words that describe what the run did there. `None` if it never differs.
 type Departure = Option<(usize, Vec<Word>)>;
 
-/// The seeds with which a program makes the same choice.
+/// A group of random seeds with which a program makes the same choice, such as the same row.
 pub(in crate::explore) struct Class {
-    /// The words that tell the first choice from others, such as the key of a row.
+    /// The words that distinguish this group's first choice from those of other groups, such as the
+    /// key of the chosen row.
     pub(in crate::explore) picks: Vec<String>,
     pub(in crate::explore) seeds: Vec<u64>,
 }
 
-/// The runs of a program with different seeds along one history.
+/// The results of repeating one recorded history with different random seeds, which show the seeds
+/// that lead to the same choices.
 pub(in crate::explore) struct SeedComparison {
     path: Vec<NodeId>,
-    /// The outline of each recorded step.
+    /// The words that describe each recorded step.
     outlines: Vec<Vec<Word>>,
     offered: HashSet<String>,
-    /// The first step whose input returns a token of the recorded run. Every other run finds a
-    /// foreign token there, so it may depart without having made a choice.
+    /// The index of the first step whose input contains a random token that the recorded run had
+    /// sent, or `usize::MAX`. A run with another seed sees a token there that is not its own, so it
+    /// may behave differently from then on without having made a random choice.
     echo: usize,
     /// The number of the seed of the recorded run.
     owner: u64,
@@ -195,8 +210,9 @@ impl SeedComparison {
 }
 
 impl Recording {
-    /// Returns the number of the seed for the second run of a new shared pair. Two seeds can agree
-    /// by chance, so later pairs try others, which costs no run.
+    /// Returns the number of the random seed for the second run of a new pair that records for all
+    /// instances. The first run always has seed 1. Two seeds can lead to the same choice by chance,
+    /// so later pairs use other seeds, which needs no extra run.
     pub(super) fn next_companion(&self) -> u64 {
         if self.seeds.may_repeat && self.nodes.len() > 1 {
             COMPANIONS.start + self.runs / 2 % (COMPANIONS.end - COMPANIONS.start)
@@ -210,8 +226,9 @@ impl Recording {
         self.has_sharing(Sharing::depends_on_seed)
     }
 
-    /// Looks for a history in which the seed determines a small choice. A program that has not
-    /// depended on its seed is not run.
+    /// Repeats a few recorded histories with other random seeds, and returns the comparison for the
+    /// first in which the seed decides between alternatives, such as which row to take. Differences
+    /// in random tokens do not count. A program that has not depended on its seed is not run.
     pub(in crate::explore) fn find_choice(
         &mut self,
         limits: &ProgramLimits,
@@ -316,7 +333,8 @@ impl Recording {
         }
     }
 
-    /// Runs the program with one more seed, unless a limit is reached.
+    /// Repeats the history of `comparison` with one more seed and adds the result, unless no seed
+    /// is left or a limit is reached.
     pub(in crate::explore) fn extend_comparison(&mut self, comparison: &mut SeedComparison) {
         let Some(number) = comparison
             .untried
@@ -344,7 +362,8 @@ impl Recording {
             let behavior = match self.driver().deliver(&mut run, input, node.time) {
                 Ok(behavior) => behavior,
                 Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
-                // A search with this seed reports the cause.
+                // The failure counts as a different choice. If the search then uses this seed, it
+                // reports the failure itself.
                 Err(_) => return Ok(Some((at, Vec::new()))),
             };
             let words = outline(&behavior, &comparison.offered);
@@ -359,8 +378,10 @@ impl Recording {
     }
 }
 
-/// Binds the symbols of a step to the tokens of a run with another seed, so that replies can refer
-/// to them. Returns whether the run has a counterpart for each.
+/// Stores the UUIDs and timestamps that `run` has sent in `actual` as the values of the
+/// placeholders in the recorded `step`, so that later replies can be given the run's own values.
+/// Returns `false` if the step has new placeholders and the run's values do not line up with the
+/// recorded ones.
 pub(super) fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
     let sent = super::tokens_of(actual);
     let recorded = super::tokens_of(&step.behavior);

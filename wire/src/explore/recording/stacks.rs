@@ -1,5 +1,5 @@
-//! Repeats a recorded history with a stack logger, to find the places from which its requests were
-//! sent.
+//! Repeats a recorded history with call stack logging, to find the source lines from which its
+//! requests were sent.
 //!
 //! The run adds nothing to the recording, so it cannot change a result.
 
@@ -39,7 +39,8 @@ impl Recording {
     pub(in crate::explore) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         let mut logged = BTreeMap::new();
         let nodes = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
-        // A node comes after its ancestors, so one run covers those too.
+        // Start with the deepest nodes, which have the highest IDs. The run to a node also collects
+        // the stacks of its ancestors.
         for &node in nodes.iter().rev() {
             if !logged.contains_key(&node) {
                 let path = &self.path_to(node)[1..];
@@ -62,9 +63,10 @@ impl Recording {
         Vec::from_iter(origins.iter().map(|o| stack(o).unwrap_or_default()))
     }
 
-    /// Returns the stacks of each step of `path`, or `None` if the program departs from it.
+    /// Runs the program again along `path` with call stack logging, and returns the stacks of each
+    /// step. Returns `None` if the program does not behave as recorded.
     fn log_stacks(&self, path: &[NodeId]) -> Option<Vec<StepStacks>> {
-        // The search may have used up the time.
+        // The search may have used up the time limit, but its report still needs the stacks.
         let limits = ProgramLimits {
             deadline: None,
             ..self.limits.clone()
@@ -80,7 +82,9 @@ impl Recording {
             let follows = if have_same_form(&behavior, &step.behavior) {
                 check_repetition(&mut run, &behavior, step).is_ok()
             } else {
-                // OpenSSL mixes addresses into its random bytes, and a stack logger changes those.
+                // Random values may differ from the recorded ones despite the same seed: OpenSSL
+                // mixes memory addresses into its random bytes, and logging stacks changes those
+                // addresses.
                 differ_in_values(&behavior, &step.behavior)
                     && bind_symbols(&mut run, &behavior, step)
             };

@@ -1,10 +1,13 @@
-//! Follows a program beyond the point at which it was told that it is idle.
+//! Examines what a worker would have done if Rowlock had not sent it the idle signal, which asks it
+//! to shut down when it has no request outstanding and would sleep.
 //!
-//! A history is repeated without the signal, and the program wakes up several times. Its statements then
-//! show whether it has [stopped too early](SearchedStatements::judge).
+//! A recorded history is repeated without the signal, and the worker wakes up several times. If it
+//! then sends new statements, it may have [stopped too early](SearchedStatements::judge), for
+//! example in a sleep before its first poll.
 //!
-//! The first wake-up also shows the program's next poll. A pause can make this poll overdue, so that it
-//! precedes the signal. A search does not cover later polls, so it need not explore such a pause.
+//! The first wake-up also shows the worker's next poll. A pause can make this poll overdue, so that
+//! the worker sends it before it gets the signal. A search does not cover later polls, so it need
+//! not explore such a pause.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -27,12 +30,13 @@ use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
 use crate::explore::{listens, sql_of};
 
-/// The number of inputs after which a round ends although the program has not slept. One that always
-/// gets the same replies may never sleep again.
+/// The number of inputs after which a round, from one wake-up to the next sleep, is ended even if
+/// the program has not slept. A program that always gets the same replies may never sleep again.
 const INPUTS_MAX: usize = 64;
 
-/// The number of inputs that count as one wake-up if a program's later rounds are longer on average. This
-/// bounds the cost of following a program that never sleeps again.
+/// When a worker is run without its idle signal, at least one wake-up is counted for every this
+/// many inputs. The number of wake-ups is limited, so this bounds the time spent on a worker that
+/// never sleeps again.
 const INPUTS_PER_WAKEUP: usize = 16;
 
 /// Returns whether two requests differ at most in their parameters, timestamps and UUIDs, so that the
@@ -50,17 +54,19 @@ struct Round {
     statements: Vec<ClientRequest>,
     /// The events that it reports, without their timestamps and UUIDs.
     events: Vec<Arc<str>>,
-    /// Its calls to services, which get no response.
+    /// The calls that it makes to HTTP services. They are not answered.
     calls: Vec<RecordedCall>,
     has_failed: bool,
 }
 
-/// A run that continues past the end of a recorded history, without an idle signal.
+/// A run of a worker that continues past the end of a recorded history, because it does not get the
+/// idle signal that made the recorded run shut down.
 struct Sequel<'a> {
     recording: &'a Recording,
     path: &'a [NodeId],
     run: &'a mut Run,
-    /// Answers the statements that no history has.
+    /// A simulated server in the initial state, which answers the statements that have no recorded
+    /// reply.
     server: Option<BoxedEngine>,
     time: i64,
     /// The latest reaction of the run, or `None` if it cannot be followed any further.
@@ -73,7 +79,8 @@ struct Sequel<'a> {
 }
 
 impl<'a> Sequel<'a> {
-    /// Continues from the `behavior` of a run at `time`, whose events belong to the history.
+    /// Continues `run` from its latest reaction, `behavior`, at `time`. The events in that reaction
+    /// are dropped, because they belong to the recorded history and not to the continuation.
     fn new(
         recording: &'a Recording,
         path: &'a [NodeId],
@@ -157,8 +164,9 @@ impl<'a> Sequel<'a> {
         round
     }
 
-    /// Returns the statements and calls of the later rounds, apart from the upkeep of a pool. Returns
-    /// `None` if the first round cannot be followed, or a limit has been reached.
+    /// Lets the worker wake up `LATER_WAKEUPS` times, and returns the statements and HTTP calls
+    /// that it sends, apart from connection upkeep such as pings. Returns `None` if the run breaks
+    /// off in its first round, or a limit has been reached.
     fn later_statements(mut self) -> Option<Vec<LaterStatement<u64>>> {
         let dialect = self.recording.greeting.dialect;
         self.server = self
@@ -171,7 +179,8 @@ impl<'a> Sequel<'a> {
         while wakeup < LATER_WAKEUPS && self.behavior.is_some() {
             let round = self.next_round();
             let statements = round.statements.into_iter();
-            // A request that prepares a statement counts as that statement, which may never follow.
+            // Preparing a statement counts as sending it, because the run may end before it
+            // executes the statement.
             let is_work = |sent: &ClientRequest| is_work_or_prepares_it(sent, dialect);
             later.extend(statements.filter(is_work).map(|sent| LaterStatement {
                 kind: kind_of(&sent, dialect),
@@ -192,8 +201,9 @@ impl<'a> Sequel<'a> {
     }
 }
 
-/// Returns whether `sent` is `poll`, one or more times. The last repetition may be cut off, because a
-/// program that catches up on many missed polls is not followed to their end.
+/// Returns whether `sent` consists of one or more repetitions of `poll`. The last repetition may be
+/// incomplete, because a worker that makes up for many missed polls is not run until it has
+/// finished them.
 fn repeats<T: PartialEq>(sent: &[T], poll: &[T]) -> bool {
     !poll.is_empty()
         && sent.len() >= poll.len()
@@ -201,7 +211,8 @@ fn repeats<T: PartialEq>(sent: &[T], poll: &[T]) -> bool {
 }
 
 impl Recording {
-    /// Returns whether the program was told that it is idle in some history.
+    /// Returns whether the program has received the idle signal, which asks a worker to shut down,
+    /// in some recorded run.
     pub(in crate::explore) fn stops_when_idle(&self) -> bool {
         self.steps().any(|step| step.behavior.is_told_idle)
     }
@@ -211,8 +222,9 @@ impl Recording {
         step.is_some_and(|step| step.behavior.is_told_idle)
     }
 
-    /// Returns the effects, without their values, that the program has had in some history before it began
-    /// to catch up on missed polls.
+    /// Returns the hashes of the program's actions in all recorded runs, ignoring their values.
+    /// Each run is included only up to the point at which the program begins to repeat its poll for
+    /// the timer ticks that it missed during a pause.
     pub(super) fn effects_without_backlog(&self) -> HashSet<u64> {
         let mut found = HashSet::new();
         let mut pending = vec![ROOT];
@@ -228,12 +240,14 @@ impl Recording {
         found
     }
 
-    /// Removes the end of a history in which the program is told that it is idle while it catches up on
-    /// missed polls, from the step after which it only repeats its statements. Those are later polls, and
-    /// their number depends on the length of each pause.
+    /// Shortens a history in which the worker gets the idle signal while it repeats its poll for
+    /// the timer ticks that it has missed. The result ends just after the last statement that is
+    /// new in the history. The rest are later polls, which a search does not cover, and their
+    /// number depends on the length of each pause.
     ///
-    /// The end remains if it has an effect that is not among the [`covered`](Self::effects_without_backlog)
-    /// ones, such as a statement of the shutdown. No other history would show a timeout around that.
+    /// The history stays whole if its end has an action that is not in
+    /// [`covered`](Self::effects_without_backlog), such as a statement of the shutdown. No other
+    /// history could reveal a timeout around that action.
     pub(super) fn without_missed_polls(
         &self,
         mut path: Vec<NodeId>,
@@ -261,13 +275,15 @@ impl Recording {
                     }
                 }
             }
-            // The reply to the last new statement can still show a use of the time.
+            // Keep one more step, because the reaction to the last new statement's reply can still
+            // depend on the time.
             path.truncate(end.min(length + 1));
         }
         path
     }
 
-    /// Returns a note if the program has woken up to do more after it was told that it is idle.
+    /// Returns a note if the worker got the idle signal during a sleep, and then woke up and did
+    /// more work. The sleep was then in the middle of a job, and not between two polls.
     pub(in crate::explore) fn note_on_early_stop(&self) -> Option<Note> {
         let wakes_after_signal = |id: NodeId| {
             let node = &self.nodes[id];
@@ -287,8 +303,10 @@ impl Recording {
         })
     }
 
-    /// Returns a note if the program was told that it is idle because it repeated itself. A loop that does
-    /// real work looks the same if its replies do not tell its jobs apart.
+    /// Returns a note if the worker got the idle signal without sleeping, because it kept getting
+    /// the same reply to the same statement. That usually means that it makes up for missed polls.
+    /// But a loop that does real work looks the same, as when it deletes one row at a time without
+    /// `RETURNING`.
     pub(in crate::explore) fn note_on_backlog(&self) -> Option<Note> {
         let mut behaviors = self.steps().map(|step| &step.behavior);
         let applies = behaviors.any(|behavior| behavior.is_catching_up && behavior.is_told_idle);
@@ -301,8 +319,9 @@ impl Recording {
         })
     }
 
-    /// Finds out whether the program has stopped too early in all histories. This starts it once for each
-    /// set of statements after which it has stopped.
+    /// Finds out whether the idle signal has always stopped the worker before some of its work. To
+    /// that end, the worker is run again without the signal, once for each distinct set of
+    /// statements after which it has stopped. Returns the most serious finding.
     pub(in crate::explore) fn examine_stops(&self) -> Option<StopFinding> {
         if !self.stops_when_idle() {
             return None;
@@ -346,7 +365,8 @@ impl Recording {
         worst
     }
 
-    /// Returns whether the program waits for notifications, but has never got one or had an effect.
+    /// Returns whether the program has sent `LISTEN`, but in no recorded run has received a
+    /// notification, changed a row, reported an event or called a service.
     fn has_only_listened(&self) -> bool {
         let behaviors = || self.steps().map(|step| &step.behavior);
         let mut requests = behaviors().flat_map(|behavior| &behavior.requests);
@@ -369,8 +389,9 @@ impl Recording {
         kinds
     }
 
-    /// Returns a recorded reply to such a request. One without rows comes first, so that a poll finds no
-    /// further job. Next comes the latest one in the history `path`.
+    /// Returns a recorded reply to a request that differs from `request` at most in its parameters,
+    /// timestamps and UUIDs. A successful reply without rows is preferred, so that a poll finds no
+    /// further job. Otherwise, the latest reply in the history `path` is preferred.
     fn reply_to(&self, request: &ClientRequest, path: &[NodeId]) -> Option<&ClientReply> {
         let candidates = path.iter().rev().copied().chain(0..self.nodes.len());
         let exchanges = candidates.filter_map(|id| self.exchange_before(id));
@@ -382,11 +403,13 @@ impl Recording {
         replies.clone().find(is_empty).or_else(|| replies.next())
     }
 
-    /// Returns whether a late run has departed from `path` only because its next poll is overdue. That is so
-    /// if the history has nothing left to do but stop as idle, and the run does nothing but
-    /// repeat the round that would have followed the program's sleep.
+    /// Returns whether a late run, which repeats the history `path` with long pauses, differs from
+    /// it only because the worker's next poll is overdue. Such a difference can be ignored, because
+    /// a search does not cover later polls.
     ///
-    /// `late` is its reaction at `time` in the step with the index `at`.
+    /// That is the case if the recorded run has nothing left to do but get the idle signal and
+    /// exit, and the late run only repeats the poll that would have followed the worker's next
+    /// sleep. `late` is the late run's reaction at `time` in the step with the index `at`.
     pub(super) fn only_polls_sooner(
         &self,
         (path, at): (&[NodeId], usize),
@@ -432,8 +455,8 @@ impl Recording {
             && !round.has_failed
     }
 
-    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and passes
-    /// that run to `follow`. Returns `None` if the history cannot be repeated.
+    /// Repeats the history `path` in a new run, but withholds the idle signal in its last step, and
+    /// passes that run to `follow`. Returns `None` if the history cannot be repeated.
     fn without_signal<T>(
         &self,
         path: &[NodeId],

@@ -1,9 +1,10 @@
 //! Finds out by experiment whether a program notices a pause, and at which lengths.
 //!
-//! A reading of the clock or a timer does not show whether it matters, and most belong to a logger
-//! or a pool. So each kind of step that has one is repeated once in a *late run*: a run that gets the
-//! recorded inputs, each after the longest pause. If the program does the same, apart from the
-//! timestamps that it sends and the upkeep of its pool, the recording already has the history that a pause would add.
+//! That a program reads the clock or has a timer does not show whether this matters, since most
+//! readings and timers belong to a logger or a connection pool. So each kind of step that has one
+//! is repeated once in a *late run*: a run that gets the recorded inputs, each after the longest
+//! allowed pause. If the program does the same, apart from the timestamps that it sends and the
+//! upkeep of its connections, the search need not explore pauses there.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -20,20 +21,24 @@ use crate::explore::run::Behavior;
 use crate::explore::symbols::{Symbol, symbol_index};
 use crate::explore::tokens::{SECOND, Token, Tokens};
 
-/// The number of runs at which the search for the lengths that matter gives up. A program that reacts
-/// to every length has no last one.
+/// The limit on the runs that are used to bisect for the pause lengths at which a program's
+/// behavior changes. Without it, the bisection would not end for a program that reacts differently
+/// to every length.
 const BISECTION_RUNS_MAX: usize = 96;
 
-/// The pauses that are always compared, in seconds, apart from none and the longest.
+/// The pause lengths, in seconds, that a bisection always tries, in addition to zero and the
+/// longest pause.
 const LADDER: [i64; 3] = [11, 61, 601];
 
-/// The limits that a bisection tries first, in seconds.
+/// Common values of timeouts, in seconds. A bisection tries pauses just below and above these
+/// before it halves an interval.
 const ROUND_LIMITS: [i64; 15] = [
     1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 120, 300, 600, 900, 1_800,
 ];
 
-/// Returns how many microseconds after `now` each number of a request is that stands for a time. It
-/// does if it is close to the clock in some unit.
+/// Finds the numbers in a request that look like Unix times, because they are close to `now` in
+/// some unit such as seconds or milliseconds. Returns the distance of each from `now`, in
+/// microseconds.
 fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
     let text = describe_request(request);
     let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
@@ -42,41 +47,51 @@ fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
     times.map(|time| time.micros - now as f64).collect()
 }
 
-/// The results of the late runs of a program.
+/// What is known about a program's reaction to pauses. It comes from late runs, which repeat
+/// recorded histories with long pauses before their inputs.
 #[derive(Default)]
 pub(in crate::explore) struct TimeFindings {
-    /// Whether a failure is an ordinary end of the program, so that one after a timeout must be explored.
+    /// Whether the user accepts failures of the program. A failure after a timeout must then be
+    /// explored like any other behavior.
     pub(in crate::explore) may_fail: bool,
-    /// See [`TimeUse`].
+    /// Whether a pause changes what the program does, or any value that it sends other than a
+    /// timestamp. See [`TimeUse`].
     measures_time: bool,
     timeouts: BTreeSet<u64>,
-    /// The kinds of waits that late runs leave on time, because their timers would hide what follows.
+    /// The kinds of waits before which late runs insert no pause. A timer would fire there and make
+    /// the run differ from the recording, so that the later steps could not be tested.
     punctual: HashSet<u64>,
-    /// How far the times that it sends without a pause are from its clock, in microseconds. They are
-    /// the likely lengths of its leases.
+    /// The distances between the program's clock and the times that it sends in runs without a
+    /// pause, in microseconds. For example, sending the current time plus 30 seconds adds 30
+    /// seconds. They are the likely lengths of its leases. `None` until they have been computed.
     durations: Option<BTreeSet<i64>>,
-    /// The limits that it sets on its own time, in whole seconds.
+    /// The pause lengths, in whole seconds, beyond which the program behaves differently, as found
+    /// by bisection. They are its own timeouts and deadlines.
     pub(in crate::explore) seconds: BTreeSet<i64>,
-    /// Whether it is known to react to a pause in more ways than these tell apart.
+    /// Whether the program's behavior may also change at pause lengths that are not in `seconds`,
+    /// because the bisection has given up or the program sends the elapsed time.
     pub(in crate::explore) has_more: bool,
-    /// The [occasions](Recording::occasion) that a late run has covered.
+    /// The [kinds of steps](Recording::occasion) that a late run has already tested with a pause.
     occasions: HashSet<u64>,
-    /// The effects of the histories whose pauses have been varied.
+    /// The histories that need no further bisection of their pause, each identified by the hashes
+    /// of its actions in every step.
     varied: HashSet<Vec<Vec<u64>>>,
     bisection_runs: usize,
 }
 
-/// The first way in which a late run differs from the recorded history.
+/// The first way in which a late run, which repeats a recorded history with pauses, differs from
+/// that history.
 #[derive(Clone, PartialEq, Eq)]
 enum Departure {
     None,
-    /// The index of the step, and its effects.
+    /// The run has acted differently in the step with this index. The hashes are those of its
+    /// actions.
     At(usize, Vec<u64>),
     /// The program has acted on a timer that is not due in the recorded step with this index.
     Timeout(usize),
-    /// It has failed on such a timer while it waited for a reply.
+    /// A timer has made the program fail while it waited for the reply of the step with this index.
     GivesUp(usize),
-    /// The run could not be followed.
+    /// The run could not be started or compared to its end, or has done more than the recorded one.
     Lost,
 }
 
@@ -85,7 +100,8 @@ enum Departure {
 struct Trial<'a> {
     path: &'a [NodeId],
     compares_values: bool,
-    /// Whether the timers fire while each reply is late, unless they are known to be timeouts.
+    /// Whether the program's timers fire during the pause before each reply, as they would if the
+    /// server were slow. Timers that are already known to be timeouts do not fire.
     has_slow_replies: bool,
 }
 
@@ -93,8 +109,9 @@ fn is_time(token: &Token) -> bool {
     matches!(token, Token::Timestamp(_))
 }
 
-/// Returns whether a late run has sent a timestamp that has neither stayed nor moved by one of the
-/// `shifts` of its clock, as the start of the current minute does.
+/// Returns whether the `late` run has sent a timestamp that is computed from its clock in another
+/// way than by adding an offset, such as the start of the current minute. Such a timestamp differs
+/// from the `recorded` one, but not by any of the `shifts` that were applied to the clock.
 fn has_derived_time(recorded: &Behavior, late: &Behavior, shifts: &[i64]) -> bool {
     let mut pairs = tokens_of(recorded).into_iter().zip(tokens_of(late));
     pairs.any(|pair| match pair {
@@ -106,7 +123,8 @@ fn has_derived_time(recorded: &Behavior, late: &Behavior, shifts: &[i64]) -> boo
 }
 
 impl Recording {
-    /// Returns what the recorded histories and the late runs so far show.
+    /// Returns what is known so far about the program's use of clocks and timers. The explorer uses
+    /// it to decide where and for how long to pause the program.
     pub(in crate::explore) fn time_use(&self) -> TimeUse {
         let behaviors = || self.steps().map(|step| &step.behavior);
         let reads_wall_clock = self
@@ -123,9 +141,9 @@ impl Recording {
         }
     }
 
-    /// Makes the late runs that the new histories need, with pauses of up to `max_delay` microseconds.
-    /// Returns whether anything is known now that was not after the last call. `server` is in the initial
-    /// state of the search, and stays in it.
+    /// Tests whether the program notices pauses of up to `max_delay` microseconds, by repeating the
+    /// newly recorded histories with such pauses. Returns whether that has revealed anything new
+    /// since the last call. `server` must be in the initial state of the search, and is left in it.
     pub(in crate::explore) fn examine_time_use(
         &mut self,
         max_delay: i64,
@@ -144,7 +162,8 @@ impl Recording {
         let before = known(self);
         if self.time.durations.is_none() {
             let offsets = (1..self.nodes.len()).flat_map(|id| self.offsets_sent(id));
-            // A program that rounds to seconds, or sends an earlier reading, is slightly off.
+            // Offsets of up to a second are no lease. They arise if a program rounds to seconds, or
+            // sends a slightly earlier reading.
             self.time.durations = Some(offsets.filter(|at| *at > SECOND).collect());
         }
         if !self.has_virtual_time() {
@@ -159,7 +178,8 @@ impl Recording {
                 self.time.has_more |= self.vary(server, &path, late, max_delay / SECOND).is_none();
             }
         }
-        // A limit may have ended a late run.
+        // If the time limit or an interrupt has ended one of the runs above, the results are
+        // incomplete.
         if let Err(stop) = self.limits.check() {
             self.cut_off(&stop);
         }
@@ -185,7 +205,8 @@ impl Recording {
         offsets.into_iter().map(rounded).collect()
     }
 
-    /// Returns the histories that have no continuation, without the root and without missed polls.
+    /// Returns the path to each leaf of the recording, without the root. Polls at the end that only
+    /// make up for missed timer ticks are removed.
     fn complete_histories(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let is_followed = |id: &NodeId| self.nodes[*id].step.is_some();
         let is_last = move |id: &NodeId| !self.nodes[*id].children.values().any(is_followed);
@@ -200,20 +221,24 @@ impl Recording {
         parent.is_some_and(|(parent, _)| self.recorded(*parent).behavior.next_timer.is_some())
     }
 
-    /// Returns the kind of that wait.
+    /// Returns a hash that identifies the kind of wait in which the program gets the input of a
+    /// node. It is computed from what the program did in the previous step, ignoring values.
     fn wait_before(&self, id: NodeId) -> u64 {
         let parent = self.nodes[id].parent.as_ref();
         parent.map_or(0, |(parent, _)| self.recorded(*parent).kind())
     }
 
-    /// Returns whether that timer could overtake a reply or a response.
+    /// Returns whether the input of a node is a database reply or an HTTP response, and the program
+    /// has a timer that could fire first if that input is slow.
     fn has_timer_before(&self, id: NodeId) -> bool {
         let input = self.nodes[id].parent.as_ref().map(|(_, input)| input);
         matches!(input, Some(Input::Reply(..) | Input::Response(..))) && self.has_timer_at(id)
     }
 
-    /// Returns a hash of the kind of a step, if the program could notice a pause in it: it reads a clock,
-    /// gets a time that it may compare with an earlier reading, or has had a timer running.
+    /// Returns a hash that identifies the kind of a step, if the program could notice a pause
+    /// before it. It could if it reads a clock, receives a timestamp that it may compare with an
+    /// earlier reading, or has had a timer running. Only one step of each kind is tested with a
+    /// pause.
     fn occasion(&self, id: NodeId) -> Option<u64> {
         let (parent, input) = self.nodes[id].parent.as_ref()?;
         let behavior = &self.recorded(id).behavior;
@@ -233,7 +258,9 @@ impl Recording {
         may_notice.then(|| hash_of((kind, effects(behavior, false))))
     }
 
-    /// Returns the history with the most occasions that no late run has covered, and counts them as covered.
+    /// Returns the next history to repeat with pauses: the one with the most kinds of
+    /// time-sensitive steps that have not been tested yet. Marks those kinds as tested. Returns
+    /// `None` if none is left or a limit has been reached.
     fn next_history_to_delay(&mut self) -> Option<Vec<NodeId>> {
         let new_occasions = |path: Vec<NodeId>| {
             let all = path.iter().filter_map(|id| self.occasion(*id));
@@ -246,7 +273,9 @@ impl Recording {
         (!new.is_empty() && !self.limits.must_stop()).then_some(path)
     }
 
-    /// Returns whether a late run should fire the timers before the input of a node.
+    /// Returns whether a timer could fire while the program waits for the reply that leads to this
+    /// node, and that timer is not yet known to be a timeout. A run that tests pauses must then
+    /// fire it.
     fn has_unknown_timer(&self, id: NodeId) -> bool {
         let wait = self.wait_before(id);
         self.has_timer_before(id)
@@ -254,10 +283,14 @@ impl Recording {
             && !self.time.punctual.contains(&wait)
     }
 
-    /// Repeats a history with the longest pause before each input. A run ends at its first departure,
-    /// so the next one avoids that and goes on.
+    /// Repeats the history `path` with the longest pause before each input, and records which
+    /// timers are timeouts and whether the program measures time. A run ends at its first
+    /// difference from the recording. If a timer has caused that, another run is made without
+    /// firing this timer, to test the later steps.
     fn delay_every_input(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
-        // The extra second tells the time from the start of its minute.
+        // The pause is a second longer than the usual whole number of minutes. Otherwise a time
+        // that is rounded to the minute would move by exactly the pause, and look like a plain
+        // reading.
         let pause = (max_delay / SECOND + 1) * SECOND;
         while !self.time.measures_time || path.iter().any(|id| self.has_unknown_timer(*id)) {
             let trial = Trial {
@@ -276,7 +309,7 @@ impl Recording {
                 {
                     self.learn_timeout(path[at])
                 }
-                // That is like a crash, so the search need not fire the timer.
+                // Failing after a timeout is like a crash, so the search need not fire this timer.
                 Departure::GivesUp(at) => {
                     self.has_timed_out = true;
                     let wait = self.wait_before(path[at]);
@@ -290,7 +323,8 @@ impl Recording {
             // No timer explains the difference, so the program has noticed the time itself.
             self.time.measures_time = true;
             if !trial.compares_values {
-                // The later timers of a run that has departed are unknown.
+                // The run has ended before it reached the later timers, so assume that they are all
+                // timeouts.
                 let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
                 let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
                 self.time.timeouts.extend(waits);
@@ -299,15 +333,17 @@ impl Recording {
         }
     }
 
-    /// Records that the program acts on a timer before the input of a node. Returns whether the next late
-    /// run can get further.
+    /// Records that a timer makes the program act while it waits for the input of a node. If that
+    /// was already known, records that later test runs must not pause in this wait at all. Returns
+    /// whether either is new, so that another run can get further.
     fn learn_timeout(&mut self, id: NodeId) -> bool {
         let wait = self.wait_before(id);
         self.time.timeouts.insert(wait) || self.time.punctual.insert(wait)
     }
 
-    /// Returns whether a program that has given up in the last step of a run with these `shifts` does not
-    /// if only that step is late. The earlier pauses may have used up the time that it has for retries.
+    /// Tests a program that has failed on a timeout in the last step of a run whose steps were
+    /// delayed by `shifts`. Returns whether it survives that step if no earlier step has a pause.
+    /// The earlier pauses may have used up the time that the program allows for retries.
     fn goes_on_if_only_late_at(
         &self,
         server: &mut dyn Engine,
@@ -332,7 +368,9 @@ impl Recording {
         previous != first && self.departure(server, trial, shift) != Departure::GivesUp(late)
     }
 
-    /// Makes a late run, in which the time of each step is shifted by what `shift` returns for its index.
+    /// Repeats the history of `trial` in a new run, and returns the first difference from the
+    /// recording. Each input arrives later by the microseconds that `shift` returns for the index
+    /// of its step.
     fn departure(
         &self,
         server: &mut dyn Engine,
@@ -349,7 +387,8 @@ impl Recording {
                 let (_, input) = node.parent.as_ref()?;
                 let time = node.time.checked_add(shifts[at])?;
                 if trial.has_slow_replies && self.has_unknown_timer(*id) {
-                    // This run cannot show that the timer is harmless during a wait that it does not have.
+                    // The run has not sent this request, so it cannot test the timer during the
+                    // wait for the reply. Assume that the timer is a timeout.
                     if run.omits(input) {
                         return Some(Departure::Timeout(at));
                     }
@@ -394,7 +433,8 @@ impl Recording {
         follow().unwrap_or(Departure::Lost)
     }
 
-    /// Returns whether the program fails without any other effect, and that is not an ordinary end for it.
+    /// Returns whether the program fails in `behavior` without sending or reporting anything.
+    /// Always false if the user accepts failures with `may_fail`.
     fn gives_up(&self, behavior: &Behavior) -> bool {
         behavior.has_failed()
             && !self.time.may_fail
@@ -403,12 +443,14 @@ impl Recording {
             && behavior.calls.is_empty()
     }
 
-    /// Returns the departure of a late run that reacts with `behavior` in the step with the index `at`.
+    /// Classifies the difference when a run with pauses reacts with `behavior` instead of the
+    /// recorded step with the index `at`: as a failure after a timeout, as another effect of a
+    /// timer, or as unexplained.
     fn explain_departure(&self, trial: Trial<'_>, at: usize, behavior: &Behavior) -> Departure {
         let id = trial.path[at];
         let actual = effects(behavior, trial.compares_values);
         let recorded = effects(&self.recorded(id).behavior, trial.compares_values);
-        // Overdue timers add to a reaction, or make the program give up.
+        // An overdue timer either adds actions to the recorded ones, or makes the program fail.
         let adds = !self.time.timeouts.is_empty()
             && actual.len() > recorded.len()
             && recorded.iter().all(|effect| actual.contains(effect));
@@ -421,7 +463,8 @@ impl Recording {
         }
     }
 
-    /// Returns how much later than possible a node got its input.
+    /// Returns the length of the pause before the input of a node, in microseconds: the time from
+    /// the end of the previous step until the input arrived.
     fn lateness(&self, id: NodeId) -> i64 {
         let parent = self.nodes[id].parent.as_ref().map(|(parent, _)| *parent);
         parent.filter(|parent| *parent != ROOT).map_or(0, |parent| {
@@ -435,8 +478,9 @@ impl Recording {
         !matches!(self.nodes[id].sharing, Sharing::Concrete(_))
     }
 
-    /// Returns the new histories in which a pause may have mattered, each with the index of its late
-    /// step.
+    /// Returns the recorded histories with a pause of at least a second, each with the index of the
+    /// step after its longest pause. A history is omitted if one with the same actions has no such
+    /// pause or has been returned before.
     fn paused_histories(&mut self) -> Vec<(Vec<NodeId>, usize)> {
         let mut paused = Vec::new();
         for path in Vec::from_iter(self.complete_histories()) {
@@ -454,8 +498,9 @@ impl Recording {
         paused.map(|(_, path, late)| (path, late)).collect()
     }
 
-    /// Makes a late run whose step `late` follows a pause of half a second less than `seconds`, which is
-    /// no round limit.
+    /// Repeats a history with a pause of `seconds` minus half a second before the step with the
+    /// index `late`, and returns how the run differs. The half second keeps the pause from being
+    /// exactly equal to a timeout. Returns `None` if a limit on runs or time has been reached.
     fn sample(
         &mut self,
         server: &mut dyn Engine,
@@ -471,8 +516,9 @@ impl Recording {
         Some(self.departure(server, trial, |at| if at < late { 0 } else { change }))
     }
 
-    /// Bisects between the pauses of up to `longest` seconds before the step `late` after which a history
-    /// goes on differently. Returns `None` if it has to give up.
+    /// Finds the pause lengths at which the program's behavior changes, by bisecting the pause
+    /// before the step with the index `late` between 0 and `longest` seconds. Adds them to
+    /// `time.seconds`. Returns `None` if a limit on runs or time ends the bisection early.
     fn vary(
         &mut self,
         server: &mut dyn Engine,
@@ -490,14 +536,17 @@ impl Recording {
             return Some(());
         }
         let mut last = self.sample(server, trial, late, longest)?;
-        // It sends the time that it has taken, which the database may compare with anything.
+        // If two nearly equal pauses give different results, the program probably sends the elapsed
+        // time as a value. The database may compare that with anything, so no list of lengths is
+        // complete. Bisect again, ignoring values.
         if trial.compares_values && last != self.sample(server, trial, late, longest * 99 / 100)? {
             trial.compares_values = false;
             self.time.has_more = true;
             low.1 = self.sample(server, trial, late, 0)?;
             last = self.sample(server, trial, late, longest)?;
         }
-        // The samples that are still ahead, the longest first.
+        // The pause lengths above `low` that have been tried, with their results, the longest
+        // first.
         let mut ahead = vec![(longest, last)];
         for seconds in LADDER.into_iter().rev().filter(|at| *at < longest) {
             ahead.push((seconds, self.sample(server, trial, late, seconds)?));
@@ -520,7 +569,9 @@ impl Recording {
     }
 }
 
-/// Returns the middle one of the samples next to these limits that lie between two others.
+/// Chooses the next pause length for a bisection between `low` and `high` seconds. The candidates
+/// are each of the suspected `limits` and the second after it. Returns the median of those strictly
+/// between `low` and `high`, if any.
 fn pivot(limits: impl Iterator<Item = i64>, low: i64, high: i64) -> Option<i64> {
     let samples = limits.flat_map(|limit| [limit, limit + 1]);
     let between = Vec::from_iter(samples.filter(|at| low < *at && *at < high));

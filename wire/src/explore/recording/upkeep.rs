@@ -1,7 +1,9 @@
 //! Recognizes the requests with which a driver or a pool makes a new connection ready for work.
 //!
-//! Such *upkeep* is invisible to other sessions, and its reply does not depend on their changes to the
-//! data. A request that is not known to be upkeep counts as work, which can only add pauses to a search.
+//! Such *upkeep* consists of pings, settings, type lookups and the preparation of statements. It is
+//! invisible to other sessions, and its reply does not depend on their changes to the data. A
+//! request that is not known to be upkeep counts as *work*. That errs on the safe side: it can only
+//! make a search explore more pauses.
 
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::Dialect;
@@ -18,8 +20,9 @@ const TYPE_CATALOGS: [&str; 5] = [
     "pg_type",
 ];
 
-/// Returns the built-in functions whose results depend only on their arguments, the types and the
-/// session's settings. In another dialect, a user can define a function with such a name.
+/// Returns the built-in functions whose results depend only on their arguments, the type catalogs
+/// and the session's settings. The list is specific to each dialect, because a name that is built
+/// into one can be a user's function in another.
 fn stable_functions(dialect: Dialect) -> &'static [&'static str] {
     match dialect {
         Dialect::Postgres => &[
@@ -42,7 +45,8 @@ fn stable_functions(dialect: Dialect) -> &'static [&'static str] {
     }
 }
 
-/// The keywords that a parenthesis can follow, as it follows the name of a function.
+/// The keywords that can be followed by a parenthesis, and must not be mistaken for the name of a
+/// function.
 const BEFORE_PARENTHESES: [&str; 16] = [
     "and", "any", "array", "as", "by", "from", "in", "join", "not", "on", "operator", "or", "row",
     "select", "values", "where",
@@ -70,17 +74,20 @@ const OUTWARD_KEYWORDS: [&str; 17] = [
     "with",
 ];
 
-/// A kind of request that is no part of a program's work.
+/// A kind of request with which a driver or a pool sets up or tests a connection. It is not part of
+/// the program's real work, and other sessions cannot observe it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Upkeep {
-    /// It changes nothing: it prepares a statement, looks up a type, or is a ping such as `SELECT 1`.
+    /// The request changes nothing: it prepares a statement, looks up a type, or is a ping such as
+    /// `SELECT 1`.
     Lookup,
-    /// It changes at most the settings of its session.
+    /// The request changes at most the settings of its session.
     Setting,
 }
 
 impl Upkeep {
-    /// Returns the kind of upkeep that a request is, or `None` if it may be work.
+    /// Returns the kind of connection upkeep that a request is, or `None` if it may be part of the
+    /// program's real work, such as reading a table or taking a lock.
     pub(super) fn of(request: &ClientRequest, dialect: Dialect) -> Option<Upkeep> {
         if let ClientRequest::Extended(statement, _) = request {
             match statement.action {
@@ -159,7 +166,8 @@ fn reads_only_types(statement: &Statement<'_>, start: usize) -> bool {
     })
 }
 
-/// Returns whether the statement of a request may be work, even if the request only prepares it.
+/// Returns whether the SQL of a request is more than a ping, a setting or a type lookup. Unlike
+/// `Upkeep::of`, this judges a request that only prepares a statement as if it executed it.
 pub(super) fn is_work_or_prepares_it(request: &ClientRequest, dialect: Dialect) -> bool {
     Upkeep::of(&ClientRequest::Query(sql_of(request).into()), dialect).is_none()
 }

@@ -1,9 +1,10 @@
 //! Recognizes a worker that catches up on the polls that it has missed.
 //!
-//! After a pause or a long job, Tokio's `interval` fires once for every tick that it has missed, and so does
-//! a schedule at a fixed rate in other languages. Such a worker does not sleep for hundreds of polls,
-//! although it has nothing to do. A search covers no later polls, so the worker counts as idle.
-//! In the live mode, it waits between its polls as if it slept, and so never catches up.
+//! After a pause or a long job, Tokio's `interval` fires once for every tick that it has missed,
+//! and so do fixed-rate timers in other languages. Such a worker does not sleep for hundreds of
+//! polls, although it has nothing to do. An exhaustive search ends a worker when it is idle and
+//! does not cover later polls, so this worker counts as idle too. In the live mode, it is held back
+//! between its polls as if it slept, and so never catches up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +15,26 @@ use rowlock_program::has_rows;
 use crate::explore::recording::effects::{hash_of, results, timeless};
 use crate::explore::sql_of;
 
-/// The number of times that a worker gets the same reply to the same statement before it counts as idle.
-/// By default, a search also gives up on a loop of this length, so no shorter loop is interrupted.
+/// The number of times that a worker must get the same reply to the same statement before it counts
+/// as idle. It equals the default of `--program-repeats`, at which a search abandons a loop anyway,
+/// so no loop that could have been explored is interrupted.
 const REPETITIONS: u32 = 10;
 
-/// The statements that a run has sent since its clock last moved, with their replies.
+/// The statements that a run has sent since its clock last moved, with their replies. Many equal
+/// ones at the same time show that a worker is making up for missed polls.
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// The time on the grid at which they were answered.
+    /// The simulated time at which the latest statement was answered, in microseconds since 1970.
     time: i64,
     /// The hash of the outstanding statement of each session.
     outstanding: BTreeMap<usize, u64>,
-    /// The hashes of the statements with their replies.
+    /// The hash of each distinct pair of a statement and its reply at that time.
     known: BTreeSet<u64>,
-    /// How often each has occurred since the last new one.
+    /// How often each pair of a statement and its reply has occurred since the last time that a new
+    /// pair appeared.
     counts: BTreeMap<u64, u32>,
-    /// The hashes of the statements that have occurred since then.
+    /// The hashes of the statements that have been answered since the last time that a new pair of
+    /// a statement and its reply appeared.
     answered: BTreeSet<u64>,
     /// The sessions that are in a transaction.
     transactions: BTreeSet<usize>,
@@ -73,8 +78,9 @@ impl Backlog {
         self.is_behind = false;
     }
 
-    /// Returns whether the run is behind, and is only about to repeat statements outside a transaction. It
-    /// then has its connections, so no timeout of its pool expires if it waits.
+    /// Returns whether the run is making up for missed polls, has no transaction open, and has only
+    /// repeated statements outstanding. Delaying it here is harmless: it has already taken its
+    /// connections from its pool, so no timeout of the pool can expire.
     pub(super) fn is_between_polls(&self) -> bool {
         self.is_behind
             && self.transactions.is_empty()
@@ -85,14 +91,17 @@ impl Backlog {
                 .all(|request| self.answered.contains(request))
     }
 
-    /// Returns whether the run only repeats itself at a time after `start`. It cannot be behind earlier.
-    /// `repeats` is the user's limit on the length of a loop, and no shorter loop counts.
+    /// Returns whether the run keeps getting the same reply to the same statement at one instant
+    /// after its `start`. At the start itself, it cannot have missed a poll. The statement must
+    /// have been repeated at least `REPETITIONS` times, and at least `repeats` times, which is the
+    /// user's limit on the length of a loop.
     pub(super) fn is_catching_up(&self, start: i64, repeats: u32) -> bool {
         let needed = repeats.max(REPETITIONS);
         self.time > start && self.counts.values().any(|count| *count >= needed)
     }
 
-    /// Starts counting again, so that a worker that waits for the signal twice does not get both at once.
+    /// Records that the worker has received the idle signal, and restarts the count of repetitions.
+    /// Otherwise a worker that waits for a second signal would get it immediately.
     pub(super) fn note_signal(&mut self) {
         self.counts.clear();
     }

@@ -1,7 +1,8 @@
 //! The work that an HTTP server leaves to a timer after its last response.
 //!
-//! Most servers have timers then, but only to close idle connections. So the run looks ahead, and
-//! the server counts as stopped right after its response unless a timer does more than that.
+//! Most servers have timers at that point, but only to close idle connections. So the timers are
+//! expired in advance, and the server counts as stopped right after its response unless one of them
+//! does more than that.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,13 +17,16 @@ use crate::explore::{ProgramLimits, Stop};
 /// The reactions of a server to its timers since its last response.
 #[derive(Default)]
 pub(super) struct Deferred {
-    /// The reaction to the next timer, with the periods in which it happened.
+    /// The server's reaction to its next timer, which has been computed in advance, with the ranges
+    /// of wall-clock time in which the server ran for it.
     pub(super) ahead: Option<(Behavior, Vec<RangeInclusive<i64>>)>,
-    /// The first requests of each earlier reaction, without their tokens.
+    /// The first requests of the server's reaction to each earlier timer, with UUIDs and timestamps
+    /// masked. A repetition indicates a periodic task.
     rounds: Vec<Vec<ClientRequest>>,
 }
 
-/// The number of reactions after which a server is stopped even if they all differ.
+/// The number of timers with new work after which a server that has sent its last response is
+/// stopped anyway.
 const ROUNDS_MAX: usize = 16;
 
 impl Run {
@@ -36,7 +40,10 @@ impl Run {
             && !self.awaits_reply()
     }
 
-    /// Adds the end of a finished server to its last behavior, unless a timer has new work for it.
+    /// If the program is an HTTP server that has sent its last response, expires its timers in
+    /// advance to see whether they do more work. If they do not, or only repeat earlier work,
+    /// returns `last` with a successful exit added. Otherwise returns `last` unchanged, and keeps
+    /// the work for the next wake-up.
     pub(super) fn look_ahead(
         &mut self,
         mut last: Behavior,

@@ -1,7 +1,8 @@
 //! Moves the clocks of a supervised run, and expires its timers.
 //!
-//! Most timers belong to a runtime or a driver and have no visible effect. So a sleep of the model
-//! lasts until the first timer after which the program does something.
+//! Most timers belong to a language runtime or a driver and have no visible effect. The explorer
+//! therefore sees one sleep that lasts until the first timer after which the program does
+//! something.
 
 use std::time::{Duration, Instant};
 
@@ -11,18 +12,22 @@ use super::{Behavior, Run};
 use crate::explore::virtual_clock::coarse_duration;
 use crate::explore::{ProgramLimits, Stop};
 
-/// The number of timers without an effect after which a program may be taken to be idle, and the
-/// number after which it is taken to hang.
+/// Two limits on consecutive timers without a visible effect. After the first number, the program
+/// is assumed to be idle, provided that `SILENCE` has passed too. After the second, it is assumed
+/// to hang.
 const SILENT_TIMERS: (u32, u32) = (200, 20_000);
 
-/// The time for which its timers must also have had no effect before it is taken to be idle.
+/// The least simulated time for which a program's timers must have had no visible effect before it
+/// is assumed to be idle.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// The step by which the clock moves while a timer without an effect ticks at least twice as often,
-/// as the monitors of event loops do. Timers can then fire that much too late.
+/// The amount by which the clock jumps while a timer without a visible effect ticks at least twice
+/// as often, as the lag monitors of event loops do. That saves firing every tick, but other timers
+/// can fire up to this much too late.
 const COARSE_STEP: Duration = Duration::from_millis(100);
 
-/// The number of such ticks in a row after which a sleep proceeds in those steps.
+/// The number of consecutive timers without a visible effect after which the clock advances in
+/// larger jumps, so that a fast periodic timer need not fire for every tick.
 const FAST_TICKS: u32 = 10;
 
 /// The real time that a program gets for a response from the network, before its timers fire.
@@ -36,9 +41,10 @@ pub(in crate::explore) enum Waking {
     None,
     /// The program acts after this many microseconds.
     After(i64),
-    /// It has no timer.
+    /// The program has no timer, so no amount of time wakes it.
     Never,
-    /// Its timers had no effect for as long as a program may be idle.
+    /// The program has timers, but so many have expired without a visible effect, for so long, that
+    /// it is assumed to stay idle.
     NotSoon,
 }
 
@@ -52,7 +58,8 @@ impl Waking {
 }
 
 impl Run {
-    /// Sets the clocks for the next input. `time` is the server's, on the grid.
+    /// Sets the program's wall clock and monotonic clock for the next input. `time` is the
+    /// simulated server's time in microseconds since 1970, rounded down to `TIME_GRID`.
     pub(in crate::explore) fn set_time(&mut self, time: i64) {
         self.set_wall_clock(time);
         if let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) {
@@ -61,12 +68,13 @@ impl Run {
         }
     }
 
-    /// Returns whether its clocks have not passed this time on the grid.
+    /// Returns whether the run can be given an input at `time` without its clocks going backward.
     pub(in crate::explore) fn is_not_after(&self, time: i64) -> bool {
         self.deferred.ahead.is_some() || self.clock.as_ref().is_none_or(|clock| clock.time <= time)
     }
 
-    /// Returns the time until the first timer of the idle program, on the grid.
+    /// Returns the microseconds until the first timer of the idle program is due, rounded to
+    /// `TIME_GRID`.
     pub(super) fn next_timer(&self) -> Option<i64> {
         let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
         let wait = supervisor
@@ -99,8 +107,10 @@ impl Run {
         }
     }
 
-    /// Returns how long the idle program may take in real time to continue on its own, or `None` if
-    /// there is no telling.
+    /// Returns how long to wait in real time for the idle program to continue on its own, before it
+    /// counts as sleeping. That is zero unless it may be waiting for a response from the network.
+    /// Returns `None` if the program has the real clocks, or has no timer, notification or standard
+    /// input that Rowlock could wake it with.
     pub(super) fn patience(&self) -> Option<Duration> {
         let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
         match supervisor.next_deadline() {
@@ -125,11 +135,12 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
-    /// Expires the timers that are due until the time `end` on the grid, each at its own time, and passes
-    /// each reaction to `matters`. Stops and returns `true` as soon as that does.
+    /// Expires the timers that are due until the time `end`, each at its own time, and passes each
+    /// reaction of the program to `matters`. Stops and returns `true` as soon as `matters` returns
+    /// `true`.
     ///
-    /// Once many have had no effect, the clock moves by at least a quarter of the time so far, so that a
-    /// timer that ticks does not have to fire thousands of times.
+    /// Once many timers have had no effect, the clock moves by at least a quarter of the time so
+    /// far, so that a periodic timer does not have to fire thousands of times.
     pub(in crate::explore) fn expire_until(
         &mut self,
         end: i64,
@@ -153,7 +164,8 @@ impl Run {
             self.instance.expire_timer();
             self.wait_until_idle(limits)?;
             let reaction = Behavior {
-                // A step shows an exit only once the outstanding requests have been answered.
+                // `take_behavior` omits an exit while requests are outstanding, but the caller
+                // needs to see it.
                 exit: self.exit.clone(),
                 ..self.take_behavior(Duration::ZERO, limits)
             };
@@ -176,7 +188,8 @@ impl Run {
         let server = self.instance.server_state();
         let real_start = Instant::now();
         for expired in 0..SILENT_TIMERS.1 {
-            // It may be polling for a lock that another run holds in the service.
+            // The program may be polling an external service, such as Redis, for a lock that
+            // another run holds. No amount of virtual time would end that wait.
             if real_start.elapsed() > limits.timeout
                 && !self.instance.unscheduled_services().is_empty()
             {
@@ -190,7 +203,8 @@ impl Run {
             let is_fast = delay.is_some_and(|delay| delay <= slept + COARSE_STEP / 2);
             fast_ticks = if is_fast { fast_ticks + 1 } else { 0 };
             if fast_ticks > FAST_TICKS {
-                // An expiry moves the clock a little beyond its timer.
+                // Expiring a timer moves the clock slightly beyond it, so allow for a small error
+                // when rounding.
                 let steps = (slept + COARSE_STEP / 10).as_micros() / COARSE_STEP.as_micros();
                 let coarse = delay.map(|delay| delay.max(COARSE_STEP * (steps as u32 + 1)));
                 supervisor.set_elapsed(start + coarse.unwrap_or_default());

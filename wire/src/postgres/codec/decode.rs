@@ -57,7 +57,8 @@ fn scalar(bytes: &[u8], ty: &Type) -> Result<Value, DbError> {
             .ok()
             .map(|x| Value::Float(x.into())),
         "float8" => wire::float8_from_sql(bytes).ok().map(Value::Float),
-        // The server reports a number that it cannot represent.
+        // A number that `Decimal` cannot represent is passed on as text, so that the simulated
+        // server reports the error.
         "numeric" => numeric::decode(bytes)
             .map(|text| input::decimal(&text).map_or_else(|_| text.into(), Value::Decimal)),
         "bytea" => Some(Value::Bytes(bytes.into())),

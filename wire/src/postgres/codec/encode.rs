@@ -59,7 +59,8 @@ pub(super) fn encode(value: &Value, ty: &TypeInfo, out: &mut BytesMut) -> Result
     Ok(())
 }
 
-/// Returns the simulator's type for a built-in type whose encoding does not start from text.
+/// Returns the simulator's type for a built-in type whose binary format is encoded from a typed
+/// `Value`, such as an integer. Returns `None` for a type that is encoded from its text.
 fn parsed_type(ty: &Type) -> Option<SqlType> {
     Some(match ty.name() {
         "bool" => SqlType::Bool,

@@ -77,7 +77,8 @@ fn element_type(ty: &TypeInfo) -> Option<Arc<TypeInfo>> {
     }
 }
 
-/// Returns whether the type is a vector, which is an array with other bounds and another syntax.
+/// Returns whether the type is `int2vector` or `oidvector`. These are arrays whose indexes start at
+/// 0, and whose text format separates the elements by spaces.
 fn is_vector(ty: &TypeInfo) -> bool {
     ty.oid == Type::INT2_VECTOR.oid() || ty.oid == Type::OID_VECTOR.oid()
 }
