@@ -11,8 +11,9 @@ use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::source::Text;
 use rowlock_scenarios::{Case, Scenario, Source};
 
-/// Returns a scenario with one case. Each process becomes an actor without code, and monitors are
-/// left out.
+/// Returns a scenario with one case that has the explorer's setup, bounds, processes and SQL
+/// properties. The Rust code cannot be represented, so each process has only its name and settings,
+/// and monitors are omitted.
 pub(crate) fn scenario(explorer: &Explorer, title: &str) -> Scenario {
     let database = explorer.database();
     let isolation = default_isolation(database.dialect());

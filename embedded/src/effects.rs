@@ -125,8 +125,9 @@ impl<F: Fn(&[Effect]) -> bool> Monitor for EffectMonitor<F> {
         !matches!(observation.kind, ObservationKind::Emitted { .. })
     }
 
-    // An effect does not name its process, and a process that reads its own name disables symmetry
-    // reduction.
+    // Renaming identical processes cannot change the result, because an effect does not name its
+    // process. If a process puts its own name into the values, reading that name disables the
+    // symmetry reduction anyway.
     fn is_symmetric(&self) -> bool {
         true
     }

@@ -1,11 +1,12 @@
-//! The plan mode that the environment selects.
+//! Reads `ROWLOCK_PLANS`, which selects whether alternative query plans are explored.
 
 use rowlock_explorer::Explorer;
 
 /// The environment variable that changes the default plan mode.
 const PLANS_VARIABLE: &str = "ROWLOCK_PLANS";
 
-/// Applies the mode in `ROWLOCK_PLANS`, unless the explorer already has one.
+/// Applies the mode for alternative query plans in `ROWLOCK_PLANS`, unless the explorer already has
+/// one.
 ///
 /// # Errors
 /// Fails if the variable is set to an invalid value.

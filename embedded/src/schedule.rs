@@ -62,7 +62,8 @@ pub fn schedule_file_name(case: &ReportCase) -> String {
     parts.push(case.database_name().to_string());
     parts.push(case.isolation.to_string());
     parts.extend(case.seed.map(|seed| format!("seed-{seed}")));
-    // A password could not be recognized once its punctuation is replaced.
+    // Mask secrets first. A password could not be recognized once its punctuation has been replaced
+    // below.
     let secrets = rowlock_model::redact::known();
     let parts: Vec<String> = parts.iter().map(|part| secrets.mask(part)).collect();
     let name = parts.join("-");

@@ -45,7 +45,8 @@ const STACK_BYTES: usize = 8 << 20;
 pub struct Threads {
     count: usize,
     threshold: u64,
-    /// The number of cores in use, if searches share `count` cores instead of having that many each.
+    /// The number of cores in use, if concurrent searches share `count` cores. `None` if each
+    /// search may use `count` threads.
     busy: Option<Arc<AtomicUsize>>,
 }
 
@@ -118,7 +119,8 @@ impl Threads {
         self.attach(build(), build)
     }
 
-    /// Like [`explorer`](Self::explorer), if the first copy exists already.
+    /// Like [`explorer`](Self::explorer), for a caller that has already built the first copy of the
+    /// explorer.
     #[doc(hidden)]
     pub fn attach(
         &self,

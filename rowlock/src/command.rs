@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::locate;
 use crate::outcome::{Error, Outcome};
 
-/// The command accepts only the version and the revision of the interface that it implements. See
-/// `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
+/// The option that passes this crate's version and the revision of its interface to the `rowlock`
+/// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
 const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/1");
 
 const OPTIONS: [&str; 5] = [
@@ -22,8 +22,8 @@ const OPTIONS: [&str; 5] = [
     "--draw",
 ];
 
-/// The exit codes for passed, failed, inconclusive, and for review. After any other, a result that the
-/// command has printed cannot be relied on.
+/// The command's exit codes for passed, failed, inconclusive, and for review. After any other exit
+/// code, a result that the command has printed cannot be relied on.
 const VERDICT_CODES: [i32; 4] = [0, 1, 3, 6];
 
 /// Checks a scenario with these options of `rowlock check`. If the test `expects_violation`, no fix is
@@ -36,7 +36,8 @@ pub(crate) fn check(
     let found = locate::command().map_err(Error::new)?;
     let mut command = Command::new(&found.path);
     if expects_violation && std::env::var_os("ROWLOCK_FIXES").is_none() {
-        // Unlike a second `--fixes`, the variable does not conflict with the test's own option.
+        // Use the variable, because passing `--fixes` would conflict with a `--fixes` among the
+        // test's own options.
         command.env("ROWLOCK_FIXES", "never");
     }
     let output = run(command, scenario, options).map_err(|error| {
@@ -73,14 +74,15 @@ pub(crate) fn check(
 
 /// Passes the scenario on standard input, which leaves no file behind even if the test is killed.
 fn run(mut command: Command, scenario: &str, options: &[String]) -> std::io::Result<Output> {
-    // While the command serves a debugger, the user needs its instructions at once.
+    // With `ROWLOCK_DEBUG`, the command prints instructions on standard error and waits for the
+    // user, so that stream must not be captured.
     let is_debugging = std::env::var_os("ROWLOCK_DEBUG").is_some_and(|name| !name.is_empty());
     let mut child = command
         .args(["check", "-", INTERFACE])
         .args(OPTIONS)
         .args(options)
-        // Clients inherit these. A report shows only the end of a client's output, from which a backtrace
-        // would push the message of the panic or the error.
+        // Clients would inherit these variables. A report shows only the end of a client's output,
+        // and a backtrace would push the panic or error message out of that part.
         .env_remove("RUST_BACKTRACE")
         .env_remove("RUST_LIB_BACKTRACE")
         .stdin(Stdio::piped())

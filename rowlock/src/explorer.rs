@@ -81,7 +81,7 @@ impl Explorer {
     /// | `"postgres"`, `"mysql"`, `"mariadb"` | A temporary real server, which must be installed |
     /// | A URL | A database that is marked as disposable, and **loses all its data** |
     ///
-    /// If the variable `ROWLOCK_POSTGRES_URL` is set, `"postgres"` stands for that URL.
+    /// If the variable `ROWLOCK_POSTGRES_URL` is set, `"postgres"` selects that URL instead.
     ///
     /// A real server supports all SQL, but Rowlock cannot advance its clock or interrupt a statement.
     /// It explores no timeout or expiring lease there, so `holds` covers less than on the simulator.
@@ -230,8 +230,9 @@ impl Explorer {
         self.add_services("ignore_services", addresses)
     }
 
-    /// Selects the [live mode](crate#workers-that-never-exit), in which Rowlock adds jobs with this SQL
-    /// script. In the script, `{n}` stands for the number of the job, from 1.
+    /// Selects the [live mode](crate#workers-that-never-exit), which checks workers that never exit
+    /// on a random sample of runs. Rowlock adds jobs with this SQL script, in which it replaces
+    /// `{n}` by the number of the job, from 1.
     ///
     /// In the live mode, the count of a fault such as [`crashes`](Self::crashes) is not a limit. Any
     /// count above 0 allows that fault.
@@ -254,8 +255,9 @@ impl Explorer {
         self
     }
 
-    /// Selects the [live mode](crate#workers-that-never-exit), and sets the number of its episodes. The
-    /// default is 200.
+    /// Selects the [live mode](crate#workers-that-never-exit), which checks workers that never exit
+    /// on a random sample of runs, and sets the number of its episodes. Each episode adds a few
+    /// jobs and has at most one fault. The default is 200.
     pub fn episodes(mut self, count: u32) -> Explorer {
         self.scenario.keys.set("episodes", count);
         self
@@ -302,8 +304,9 @@ impl Explorer {
         self.add_property("at_end", property.with("at_least", 1))
     }
 
-    /// Accepts clients that never conflict, as in a check of one client under faults. Otherwise their
-    /// verdict is [`Vacuous`](crate::Verdict::Vacuous), since that usually means a mistake in the setup.
+    /// Accepts clients that never conflict, as in a check of one client under faults. Without this,
+    /// the verdict for such clients is [`Vacuous`](crate::Verdict::Vacuous), since the absence of
+    /// conflicts usually means a mistake in the setup.
     pub fn allow_no_contention(mut self) -> Explorer {
         self.scenario.keys.set("allow_no_contention", true);
         self
@@ -356,8 +359,9 @@ impl Explorer {
         self
     }
 
-    /// Also runs a counterexample on a temporary real server, which must be installed. If the variable
-    /// `ROWLOCK_POSTGRES_URL` is set, a check on PostgreSQL uses that disposable database instead.
+    /// Also replays a counterexample, the run that violates a property, on a temporary real server,
+    /// which must be installed. If the variable `ROWLOCK_POSTGRES_URL` is set, a check on
+    /// PostgreSQL uses that disposable database instead.
     ///
     /// [`Outcome::confirmation`] has the answer, and [`assert_violated`](Self::assert_violated) fails
     /// unless the server shows the violation too. A violation that was found on a real server needs no
@@ -386,8 +390,8 @@ impl Explorer {
     ///
     /// # Errors
     ///
-    /// If the check could not be run. For example, the `rowlock` command is missing or out of date,
-    /// the setup has failed, or a property has invalid SQL.
+    /// Fails if the check could not be run. For example, the `rowlock` command is missing or out of
+    /// date, the setup has failed, or a property has invalid SQL.
     #[track_caller]
     pub fn check(&self) -> Result<Outcome, Error> {
         self.check_expecting(None)
@@ -418,40 +422,43 @@ impl Explorer {
         Ok(outcome)
     }
 
-    /// Checks, and asserts that every run within the bounds satisfies the properties. Prints the scope
-    /// of that verdict, and returns the result.
+    /// Runs the check, and asserts that every run within the bounds satisfies the properties.
+    /// Prints the verdict with the bounds that it covers, and returns the result.
     ///
     /// # Panics
     ///
-    /// With the report, unless the verdict is [`Holds`](crate::Verdict::Holds). An inconclusive result
-    /// fails, and so does a sample of the live mode.
+    /// Panics with the report unless the verdict is [`Holds`](crate::Verdict::Holds). An
+    /// inconclusive result fails too. So does a pass of the live mode, which covers only a random
+    /// sample of runs; use [`assert_no_violation`](Self::assert_no_violation) for that.
     #[track_caller]
     pub fn assert_holds(&self) -> Outcome {
         self.assert(Expectation::Holds)
     }
 
     /// Like [`assert_holds`](Self::assert_holds), but also accepts the weaker verdict of the
-    /// [live mode](crate#workers-that-never-exit).
+    /// [live mode](crate#workers-that-never-exit), which is that a random sample of runs had no
+    /// violation.
     ///
     /// # Panics
     ///
-    /// With the report, unless the verdict is [`Holds`](crate::Verdict::Holds) or
+    /// Panics with the report unless the verdict is [`Holds`](crate::Verdict::Holds) or
     /// [`NoViolation`](crate::Verdict::NoViolation).
     #[track_caller]
     pub fn assert_no_violation(&self) -> Outcome {
         self.assert(Expectation::NoViolation)
     }
 
-    /// Checks, and asserts that some run violates the property `name`. Prints that run, and returns the
-    /// result.
+    /// Runs the check, and asserts that some run violates the property `name`. Prints that run, and
+    /// returns the result.
     ///
     /// Use this on a version of the code that is known to be wrong, to show that the check can fail.
     /// It does not look for a fix, unless `ROWLOCK_FIXES` or the option `--fixes` asks for one.
     ///
     /// # Panics
     ///
-    /// With the report, if no violation is found, or if the one that is found is of another property.
-    /// After [`confirm`](Self::confirm), also if the real server does not show the violation.
+    /// Panics with the report if no violation is found, or if the one that is found is of another
+    /// property. After [`confirm`](Self::confirm), also panics if the real server does not show the
+    /// violation.
     #[track_caller]
     pub fn assert_violated(&self, name: &str) -> Outcome {
         self.assert(Expectation::Violated {
@@ -474,7 +481,8 @@ impl Explorer {
         outcome
     }
 
-    /// Returns the value, or else remembers the mistake and returns a placeholder.
+    /// Returns the value of `result`. If it is an error, stores it for `check` to report, and
+    /// returns a default value, so that the builder methods need not return a `Result`.
     fn accept<T: Default>(&mut self, result: Result<T, String>) -> T {
         result.unwrap_or_else(|mistake| {
             self.mistake.get_or_insert(mistake);

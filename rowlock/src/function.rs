@@ -32,8 +32,8 @@ pub trait Function<R, Kind> {
     fn run(start: impl FnOnce() -> R) -> Result<(), Failure>;
 }
 
-// The compiler selects this implementation only after it has checked the body of `F`, so the default
-// applies only to the types that the body has left open.
+// The compiler selects this implementation only after it has checked the body of `F`. The default
+// from `DefaultOutput` therefore applies only to types that the body does not determine.
 impl<F, R: Return<Kind>, Kind> Function<R, Kind> for F
 where
     <DefaultOutput as Infer<R>>::Proof: Copy,

@@ -1,4 +1,5 @@
-//! Waits until the command tells this process that it is idle.
+//! Waits for the idle signal, which the `rowlock` command sends when this process has no request
+//! outstanding and would sleep.
 //!
 //! A process asks for that by opening the named pipe in `ROWLOCK_IDLE_FILE`, which then becomes readable.
 //! Closing the pipe withdraws the request. `docs/reference/supervision.md` describes the protocol.
@@ -43,7 +44,8 @@ async fn receive_signal() {
         Some(shared) => shared,
         None => {
             let pipe = open_pipe();
-            // A worker that is behind with its polls drops this future before Tokio has looked at the pipe.
+            // Check for the signal at once. A worker whose polls are overdue may drop this future
+            // before Tokio has polled the pipe.
             if take_signal(&pipe) {
                 return;
             }

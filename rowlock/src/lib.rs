@@ -138,7 +138,7 @@ mod process;
 mod scenario;
 #[cfg(all(target_os = "linux", not(miri)))]
 mod stack_logger;
-/// Only on Linux can a closure be a process, so there is nothing to log elsewhere.
+/// A closure can run as a process only on Linux, so there are no call stacks to log elsewhere.
 #[cfg(not(all(target_os = "linux", not(miri))))]
 mod stack_logger {
     pub(crate) fn watch_sockets() {}

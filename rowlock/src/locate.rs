@@ -20,8 +20,8 @@ pub(crate) struct Found {
     pub(crate) cure: String,
 }
 
-/// Returns the command in `ROWLOCK_BIN`, or else a build of the clone that this crate is in, or else
-/// the one in `PATH`. An error has the line that builds or installs it.
+/// Returns the command in `ROWLOCK_BIN`, or else a build in the clone that this crate is in, or
+/// else the one in `PATH`. An error message includes the shell command that builds or installs it.
 pub(crate) fn command() -> Result<Found, String> {
     let repository = Repository::around(Path::new(env!("CARGO_MANIFEST_DIR")));
     let install = match &repository {
@@ -105,8 +105,9 @@ impl Repository {
     /// Returns the first of the [`builds`](Self::builds) that is up to date, or `None` if there is no
     /// build at all.
     ///
-    /// Fails if all are stale. Unless the caller `accepts_slower`, it also fails if only a slower build
-    /// is up to date, with which a check could run into its time limit for no visible reason.
+    /// Fails if all are stale. Unless the caller `accepts_slower`, it also fails if only a build
+    /// with a slower profile is up to date. Using that silently could make a check reach its time
+    /// limit for no visible reason.
     fn current_build(
         &self,
         builds: &[PathBuf],
@@ -137,9 +138,9 @@ impl Repository {
         Err(complaint)
     }
 
-    /// Returns a source file, a manifest or the lock file, if it has been modified since a build. Cargo
-    /// rebuilds the command for the same reason (see `cli/build.rs`), so the line that the error prints
-    /// always ends this condition.
+    /// Returns a source file, a manifest or the lock file that has been modified since `build` was
+    /// made, if there is one. Cargo rebuilds the command after the same changes (see
+    /// `cli/build.rs`), so running the suggested `cargo build` always makes the build current.
     fn changed_input(&self, build: &Path) -> Option<PathBuf> {
         let built = modified(build)?;
         let sources = self.sources(build);
@@ -148,7 +149,8 @@ impl Repository {
         let mut inputs = BTreeSet::from_iter(directories.map(|path| path.join("Cargo.toml")));
         inputs.insert(self.root.join("Cargo.lock"));
         inputs.extend(sources);
-        // No build could overtake a file whose time is in the future.
+        // Ignore files with a modification time in the future, because no rebuild would ever be
+        // newer than them.
         let now = SystemTime::now();
         let is_changed =
             |input: &PathBuf| modified(input).is_some_and(|at| built < at && at <= now);

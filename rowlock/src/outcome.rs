@@ -35,12 +35,14 @@ impl std::error::Error for Error {}
 pub enum Verdict {
     /// Every run within the [scope](Outcome::scope) satisfies the properties.
     Holds,
-    /// The live mode has found no violation in its random sample of runs.
+    /// The live mode, which checks workers that never exit, has found no violation in its random
+    /// sample of runs.
     NoViolation,
     /// A run violates the [property](Outcome::property).
     Violated,
-    /// A run ends differently from running the clients one after another, which may be harmless. This
-    /// is the answer of a built-in check, such as the one that applies if you state no property.
+    /// A run ends differently from running the clients one after another, which may be harmless, so
+    /// a person must judge it. Only a built-in check gives this verdict, such as the one that
+    /// applies if you state no property.
     Review,
     /// Inconclusive: the runs could not have shown a violation, for example because no two clients
     /// touched the same row.
@@ -116,23 +118,25 @@ impl fmt::Display for Location {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// The answer.
+    /// The verdict of the check.
     pub verdict: Verdict,
     /// The name of the violated property. Besides yours, there are built-in ones, such as `failed` for
     /// a client that returns an error, and `stuck` for one that waits forever.
     pub property: Option<String>,
     /// How the property is violated, or why the result is inconclusive.
     pub detail: Option<String>,
-    /// The line of the *check*: the statement whose result became stale. It is known only if the test
-    /// has [debug information](crate#reading-a-failure).
+    /// The line of the *check*: in a race, the statement whose result became stale, such as the
+    /// `SELECT` of a balance. It is known only if the test has
+    /// [debug information](crate#reading-a-failure).
     pub check: Option<Location>,
-    /// The line of the *act*: the statement that relied on the stale result.
+    /// The line of the *act*: in a race, the statement that relied on the stale result, such as the
+    /// `UPDATE` that withdraws from a balance.
     pub act: Option<Location>,
-    /// The answer of the real server, if it was asked about a counterexample.
+    /// The result of replaying the counterexample on a real server, if that was done.
     pub confirmation: Option<Confirmation>,
     /// The server, the faults and the other bounds that the verdict covers.
     pub scope: Option<String>,
-    /// Remarks about the assumptions of the check and the gaps in its coverage.
+    /// Remarks about the assumptions of the check, and about what it has not covered.
     pub notes: Vec<String>,
     /// The number of distinct states that the search has visited.
     pub states: u64,
@@ -143,7 +147,7 @@ pub struct Outcome {
     is_from_server: bool,
     /// Whether the simulator has found a counterexample, whose replies it can serve to a debugger.
     is_debuggable: bool,
-    /// The label of the process that has sent the act.
+    /// The name of the process, such as `worker-1`, that has sent the statement at `act`.
     actor: Option<String>,
 }
 
@@ -154,7 +158,8 @@ impl fmt::Display for Outcome {
 }
 
 impl Outcome {
-    /// Returns whether there is a counterexample, but no line of its check or its act.
+    /// Returns whether there is a counterexample, but no source line is known for either the stale
+    /// read or the write that relied on it.
     pub(crate) fn lacks_lines(&self) -> bool {
         let has_counterexample = matches!(self.verdict, Verdict::Violated | Verdict::Review);
         has_counterexample && self.check.is_none() && self.act.is_none()
@@ -233,7 +238,8 @@ impl Outcome {
     }
 }
 
-/// JSON keeps the control characters that a client has printed.
+/// Returns whether `c` is a control character that could manipulate the user's terminal. The
+/// command's JSON output preserves any that a client has printed.
 fn is_terminal_command(c: char) -> bool {
     c.is_control() && c != '\n' && c != '\t'
 }
@@ -282,7 +288,8 @@ pub(crate) enum Expectation<'a> {
 }
 
 impl Expectation<'_> {
-    /// Says how the outcome falls short, if it does.
+    /// Returns the message for a failed assertion if `outcome` does not meet this expectation, and
+    /// otherwise `None`.
     pub(crate) fn complaint(self, outcome: &Outcome) -> Option<String> {
         let expected = match (self, outcome.verdict) {
             (Expectation::Holds | Expectation::NoViolation, Verdict::Holds)

@@ -49,16 +49,17 @@ impl Database {
         path.expect("only a SQLite database has a path; use `url` for a server")
     }
 
-    /// Returns a future that completes when this client has no request outstanding, and would next
-    /// sleep.
+    /// Returns a future that completes when this client is idle: it has no request outstanding, and
+    /// would next sleep.
     ///
     /// Give it to the graceful shutdown of a worker that would otherwise poll forever. The check then
     /// means that each worker drains the queue, finishes its handlers, and exits. The future does not
     /// borrow `self`, so it can be moved to another task.
     ///
     /// The future completes at the first idle moment after it was first polled, and stays ready.
-    /// Dropping it withdraws the request. Any sleep counts, also one in a handler, so the worker must
-    /// finish its handlers when it shuts down. In the live mode, the future never completes.
+    /// After it is dropped, Rowlock no longer sends the signal for it. Any sleep counts, also one
+    /// in a handler, so the worker must finish its handlers when it shuts down. In the live mode,
+    /// the future never completes.
     ///
     /// # Panics
     ///
@@ -140,7 +141,8 @@ fn run(body: impl FnOnce(Database) -> Result<(), Failure>) -> i32 {
         eprintln!("Error: DATABASE_URL is not set");
         return 1;
     };
-    // On another database, the variable could only name a file of the user.
+    // Unless the check is on SQLite, Rowlock has not set this variable, so it could only be an
+    // inherited one that names a real file of the user.
     let path = std::env::var_os("DATABASE_PATH")
         .filter(|_| url.starts_with("sqlite") || url.starts_with("file:"))
         .map(PathBuf::from);

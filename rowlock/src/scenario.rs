@@ -109,7 +109,7 @@ pub(crate) struct Scenario {
     pub(crate) bounds: Table,
     pub(crate) setup_steps: Vec<Table>,
     pub(crate) processes: Vec<Table>,
-    /// Each has its kind: `never`, `at_end` or `sometimes`.
+    /// Each property with its kind: `never`, `at_end` or `sometimes`.
     pub(crate) properties: Vec<(&'static str, Table)>,
 }
 

@@ -58,8 +58,9 @@ mod platform {
     /// The exit status of a process that refuses its command line.
     const REFUSED: i32 = 2;
 
-    /// glibc passes `argc`, `argv` and `envp` to a constructor. musl passes nothing, so [`intercept`]
-    /// only hands these registers on, and reads its arguments from `/proc`.
+    /// The type of a function in `.init_array`. glibc passes it `argc`, `argv` and `envp`, but musl
+    /// passes nothing. So [`intercept`] only forwards these three values to other constructors, and
+    /// reads the command line from `/proc`.
     type Constructor = unsafe extern "C" fn(c_int, *const *const c_char, *const *const c_char);
 
     // SAFETY: The section is an array of constructors, and this is one.
@@ -72,7 +73,8 @@ mod platform {
         static __init_array_end: [Constructor; 0];
     }
 
-    /// Returns the address from which offsets count. It moves with the rest of the executable.
+    /// Returns the address to which the function offsets on the command line are relative. It is
+    /// inside the executable, so the offsets stay valid wherever that is loaded.
     fn origin() -> usize {
         (&raw const CONSTRUCTOR).expose_provenance()
     }
@@ -103,7 +105,8 @@ mod platform {
         Ok(vec![executable, OPTION.to_owned(), function, value])
     }
 
-    /// Runs before `main`, and returns only if this process is not one of Rowlock's.
+    /// Runs before `main`. If the command line asks for a closure, runs that closure and exits.
+    /// Otherwise it returns, and the program starts normally.
     unsafe extern "C" fn intercept(
         argc: c_int,
         argv: *const *const c_char,

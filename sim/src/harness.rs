@@ -23,7 +23,8 @@ use rowlock_scenarios::harness::{
 /// A session opened through the harness.
 #[derive(Clone, Debug)]
 struct SessionSlot {
-    /// Its session id in the database, where setup scripts and queries also consume ids.
+    /// The session's ID in the database. It differs from the harness's own number for it, because
+    /// setup scripts and queries also open sessions.
     id: SessionId,
     label: String,
     /// Whether one of its statements is in flight.
@@ -44,7 +45,8 @@ pub struct SimHarness {
     /// The waiting sessions, longest waiter first.
     waiting: Vec<SessionId>,
     completions: Vec<Completion>,
-    /// The alternatives to take at the points where the order is unspecified.
+    /// The index of the alternative to take at each successive point where the server's order is
+    /// unspecified, such as which of two waiting sessions resumes first. The default is 0.
     planned_choices: Vec<u16>,
     decisions: Vec<Decision>,
     /// The sessions whose deadlock check may fire.
@@ -85,7 +87,7 @@ fn convert_response(response: database::Response) -> StatementResult {
 }
 
 impl SimHarness {
-    /// Creates a harness that calls `fresh` for a new database on each [`Harness::reset`].
+    /// Creates a harness that calls `create` for a new database on each [`Harness::reset`].
     /// `version` appears in reports, for example `simulated PostgreSQL 15`.
     pub fn new<D: Engine>(
         version: impl Into<String>,
@@ -136,7 +138,8 @@ impl SimHarness {
         Some(SessionId(at as u8))
     }
 
-    /// Runs one step of a session, until the point that was selected for it if there is one.
+    /// Calls `run` to advance a statement of `session`. If a pause point is set for that session,
+    /// the statement stops there. Records whether it has finished, blocked or paused.
     fn step(
         &mut self,
         session: SessionId,
@@ -168,7 +171,7 @@ impl SimHarness {
     fn handle_progress(&mut self, session: SessionId, progress: Progress) {
         let slot = &mut self.sessions[usize::from(session.0)];
         match progress {
-            // It continues only when the schedule says so.
+            // A paused statement continues only when the schedule says so.
             Progress::Paused => {
                 slot.running = true;
                 self.waiting.retain(|other| *other != session);
@@ -220,7 +223,8 @@ impl SimHarness {
             ServerEvent::Resume(_) => !self.held.contains(session),
             ServerEvent::Expire(_) => true,
         });
-        // A delayed purge may wait indefinitely. It runs last, and only if it is to wake `first`.
+        // If InnoDB's purge is delayed, it need never run. So a session that only the purge can
+        // wake is resumed last, and only if it is `first`.
         let woken_by_purge = self.sessions_woken_by_purge();
         let (by_purge, mut pending): (Vec<_>, Vec<_>) = pending.into_iter().partition(
             |(_, event)| matches!(event, ServerEvent::Resume(id) if woken_by_purge.contains(id)),
@@ -244,7 +248,8 @@ impl SimHarness {
         }
     }
 
-    /// Returns the database's ids of the sessions that can resume only if a delayed purge runs.
+    /// Returns the database's IDs of the sessions that can resume only if InnoDB purges
+    /// delete-marked records. The list is empty unless the selected plans delay that purge.
     fn sessions_woken_by_purge(&self) -> Vec<SessionId> {
         let mut plans = self.plans.iter().flatten();
         if !plans.any(PlanChoice::is_delayed_purge) {
@@ -405,7 +410,8 @@ impl Harness for SimHarness {
     }
 
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
-        // If the checks of several sessions may fire, one of them fires first.
+        // If the deadlock checks of several planned victims can fire, their order is unspecified.
+        // The check of `victim` is the default.
         let victims = &self.victims;
         let mut checks = self.pending();
         checks.retain(|(session, internal)| {

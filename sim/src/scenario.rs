@@ -61,7 +61,8 @@ pub fn rewriting_explorer(
         });
     }
     db.set_found_rows(case.found_rows);
-    // Scripts count their own rounds. One script round spans many rounds of the step function.
+    // A script enforces the bound on its own repetitions. The explorer's bound on rounds is
+    // disabled, because it would count each step of the script as a round.
     let mut bounds = case.bounds.clone();
     bounds.rounds = 0;
     let mut explorer = Explorer::from_boxed(db)
@@ -103,8 +104,8 @@ pub fn rewriting_explorer(
     Ok(add_properties(explorer, case))
 }
 
-/// Returns the number of leading processes that differ only in their number, which is a group of
-/// scripts or programs declared together.
+/// Returns how many of the first processes are numbered copies from one declaration, such as
+/// `worker-1` and `worker-2`. The result is at least 1. Built-in actors are never grouped.
 fn identical_count(processes: &[Process]) -> usize {
     let group = &processes[0].group;
     let is_next = |(at, process): (usize, &Process)| {
@@ -173,8 +174,9 @@ fn process_spec(
     Ok(spec)
 }
 
-/// Builds the process for a script. Each round runs one step, so the process's only state is its
-/// [`ScriptState`], and with a rewriter the state of its transactions.
+/// Builds the process for a script. The explorer calls its step function once for each step of the
+/// script, so the process's only state between calls is its [`ScriptState`], and with a rewriter
+/// the state of its transactions.
 fn script_process(
     script: Script,
     start: ScriptState,
@@ -207,7 +209,7 @@ fn script_process(
             })
         }
     };
-    // The script tracks its own lost sessions.
+    // The script reopens its lost sessions itself, so the explorer must not.
     spec.reconnects = false;
     if is_opaque {
         spec = spec.with_opaque_identifiers();
@@ -241,8 +243,9 @@ fn end_round<L>(
     })
 }
 
-/// Runs one step through a rewriter. An added transaction ends with the last step, or when the
-/// script starts over.
+/// Runs one step of a script, with its statements passed through `rewriter`, which applies a
+/// candidate fix. If the fix has wrapped the statements in a transaction, that ends after the last
+/// step, or when the script starts over.
 async fn rewritten_round(
     script: Arc<Script>,
     (rewriter, group): (Arc<dyn Rewriter>, Arc<str>),
@@ -341,7 +344,9 @@ fn add_properties(mut explorer: Explorer, case: &Case) -> Explorer {
     explorer
 }
 
-/// The events declared for an actor process, which does not emit them itself.
+/// The events that a scenario declares for a process. A built-in actor or an HTTP server does not
+/// emit them itself, so the monitor evaluates them on the results of its statements or on its
+/// responses.
 struct ActorEvents {
     label: Arc<str>,
     events: Option<Arc<[Event]>>,
@@ -371,12 +376,14 @@ struct MonitorAdapter {
 }
 
 impl MonitorAdapter {
-    /// Returns whether a process is the one that adds jobs in the live mode, which no case declares.
+    /// Returns whether the process with this index is the one that adds jobs in the live mode. It
+    /// comes after all processes that the case declares.
     fn is_producer(&self, process: usize) -> bool {
         process >= self.processes.len()
     }
 
-    /// Returns this property's events for a report of a program.
+    /// Returns the events of this monitor's property that are triggered by `report`, which is a
+    /// line that the program `process` has reported or an HTTP call that it has made.
     fn reported(&self, process: usize, report: &Report) -> Result<Vec<PropertyEvent>, String> {
         let Process { label, events, .. } = &self.processes[process];
         let mut all = events_of_report(events, label, report).map_err(|error| error.to_string())?;
@@ -384,7 +391,8 @@ impl MonitorAdapter {
         Ok(all)
     }
 
-    /// Passes the events that a report causes to the monitor, unless it repeats an idempotency key.
+    /// Passes the events that a program's reported line or HTTP call triggers to the monitor. A
+    /// call that repeats an earlier idempotency key is ignored.
     fn observe_report(
         &self,
         state: &mut EventState,

@@ -48,9 +48,10 @@ pub enum ConfirmError {
 /// must have the same result as on the simulator. The query of a violated [`never`](Explorer::never)
 /// or [`at_end`](Explorer::at_end) property must also return a row on the server.
 ///
-/// The result is inconclusive for a property that is Rust code, such as a [`Monitor`](crate::Monitor)
-/// or a check of effects. The statements alone cannot show a race, a leak, a stuck run or a violation
-/// of `serializable`, so for those the result is inconclusive too.
+/// The result is inconclusive for a property that is Rust code, such as a
+/// [`Monitor`](crate::Monitor) or a check of effects. It is also inconclusive for the built-in
+/// checks for races, leaked locks, stuck runs and `serializable`, because replaying the statements
+/// of one run cannot show those.
 pub trait Confirm: Sized {
     /// Explores all interleavings, and reruns the counterexample if there is one.
     ///
@@ -58,10 +59,11 @@ pub trait Confirm: Sized {
     /// Fails if the exploration cannot run, or if the server cannot be started or used.
     fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), ConfirmError>;
 
-    /// Asserts that the property `name` is violated or for review, on the simulator and on a real server.
+    /// Asserts that the property `name` has the verdict `violated` or `review` on the simulator,
+    /// and that a real server confirms the counterexample.
     ///
     /// # Panics
-    /// Panics if the simulator gives another result, and unless the server gives the same one. A
+    /// Panics if the simulator gives another result, or if the server does not give the same one. A
     /// server that is not installed is a failure too.
     #[track_caller]
     fn assert_confirmed(self, name: &str) -> Violation;
@@ -123,7 +125,8 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
             ..selected.report(violation, case.version.to_string(), confirmation)
         });
     }
-    // The drivers start a runtime, which the thread of an asynchronous test does not permit.
+    // Use a new thread, because the drivers start a Tokio runtime, which is not allowed on the
+    // thread of an asynchronous test.
     let result = thread::scope(|scope| {
         scope
             .spawn(|| replay_on_server(&selected, violation))

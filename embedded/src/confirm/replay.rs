@@ -1,4 +1,5 @@
-//! Replays a schedule on a server that may take another permitted branch.
+//! Replays a schedule on a server that may legitimately behave differently, for example by waking
+//! waiting sessions in another order.
 
 use rowlock_model::schedule::Choice;
 use rowlock_scenarios::harness::Harness;
@@ -9,9 +10,13 @@ use rowlock_scenarios::replay::{
 
 use crate::database;
 
-/// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
-/// outcome. If a simulator is given, it decides which outcomes are permitted, and a run in which
-/// the order was not forced is an error. So is a run that differs because of the time at which it started.
+/// Replays a schedule up to `tries` times, retrying while the server produces another outcome than
+/// the schedule's that is also permitted, as when it wakes waiting sessions in another order.
+/// Returns the last replay and the number of tries.
+///
+/// If a `simulated` harness is given, it decides which outcomes are permitted. It is then an error
+/// if the order of the schedule could not be forced on the server, or if the run differs because of
+/// the time of day at which it started.
 pub fn replay_with_retries(
     harness: &mut dyn Harness,
     mut simulated: Option<Box<dyn Harness>>,
@@ -29,8 +34,9 @@ pub fn replay_with_retries(
         if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
             let allowed = find_matching_branch(simulated, script, &run, false);
             if let Ok(allowed) = allowed {
-                // The simulator's default branch follows the schedule. If the server matches that
-                // branch, the order was right and the expected outcome is wrong.
+                // With its default choices, the simulator follows the schedule. If the server
+                // matches that run, the order was right and the schedule's expected outcome is
+                // wrong.
                 run.classify_divergence(allowed.difference.is_none() && allowed.other_branch);
             }
         }
@@ -50,11 +56,14 @@ pub fn replay_with_retries(
     }
 }
 
-/// Returns whether the simulator confirms a schedule, but fails at the same step as a real server has
-/// if its clock starts later.
+/// Returns whether the `real` server's different result is explained by the time at which the
+/// replay started. That is so if the simulator confirms the schedule, but gives the same result as
+/// the real server when its clock starts later.
 ///
-/// An advance may cross a fixed time, such as the end of an hour. If the clock starts later by the length
-/// of that advance, it has already passed that time. The expiry of a lease moves with the start instead.
+/// A clock advance in the schedule may be meant to cross a fixed time, such as the end of an hour.
+/// If the clock starts later by the length of that advance, it has already passed that time, so the
+/// result changes. An advance that expires a lease is not affected, because the lease moves with
+/// the start.
 fn is_due_to_start_time(script: ReplaySource<'_>, real: &Conclusion) -> bool {
     let ReplaySource::File(file) = script else {
         return false;

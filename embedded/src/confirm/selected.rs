@@ -15,7 +15,8 @@ pub struct SelectedCase<'a> {
     pub case: &'a Case,
     /// The identifier that reports use for the case.
     pub named: ReportCase,
-    /// Whether the setup of `case` is a dump of what its real setup has done on a server.
+    /// Whether the setup of `case` has been replaced by a dump of the database that its original
+    /// setup created on a real server.
     pub is_imported: bool,
 }
 

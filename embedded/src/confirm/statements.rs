@@ -24,20 +24,22 @@ use crate::schedule::schedule_file;
 /// The maximum number of tries for a schedule, which is also the default of `rowlock replay --tries`.
 const MAX_TRIES: u32 = 200;
 
-/// What a real server has made of the statements of a counterexample.
+/// The result of replaying the statements of a counterexample on a real server.
 #[derive(Debug)]
 pub struct ReplayedStatements {
     /// The name and version of the server, such as `PostgreSQL 18.1`.
     pub server: String,
     /// The conclusion, and the outcome of each event that ran.
     pub run: ConfirmationRun,
-    /// Whether every statement had the same result, but that alone does not show the violation.
-    /// For example, a race also needs the serial orders.
+    /// Whether every statement had the same result as on the simulator, but that alone does not
+    /// show the violation. For example, showing a race also needs runs of the processes one after
+    /// another, for comparison.
     pub lacks_evidence: bool,
 }
 
-/// Replays the statements of a counterexample. It tries only as often as the clock advances of the
-/// counterexample fit into `time_left`.
+/// Replays the statements of a counterexample on a real server. Each try has to wait in real time
+/// for the counterexample's clock advances, so the number of tries is limited to what fits into
+/// `time_left`.
 ///
 /// # Errors
 /// Fails if the server cannot be used.
@@ -82,9 +84,10 @@ pub fn clock_advance(violation: &Violation) -> Duration {
     Duration::from_micros(waits.fold(0, u64::saturating_add))
 }
 
-/// Returns the query of the violated event property, if a replay runs it after its last step. Only on
-/// SQLite, where the processes cannot run through a proxy, and only if the last event alone is the
-/// violation.
+/// If the violated property is about events and has a query, returns that query for the replay to
+/// run after its last step. This applies only on SQLite, where the processes cannot be run through
+/// a proxy instead. The property must forbid the event altogether, so that the last event alone is
+/// the violation, and the query must have no parameters.
 fn event_query(case: &Case, violation: &Violation) -> Option<Arc<str>> {
     let mut properties = case.properties.iter();
     let index = properties.position(|p| violation.property.is_stated_as(&p.name))?;
@@ -100,7 +103,8 @@ fn event_query(case: &Case, violation: &Violation) -> Option<Arc<str>> {
         .then(|| Arc::clone(&query.sql))
 }
 
-/// Says what a replay of the statements leaves open, if it does not show the violation itself.
+/// If replaying the statements with the same results does not by itself show `violation`, returns
+/// what is missing, as a clause for a message.
 fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> {
     if let Some(property) = case
         .properties

@@ -4,8 +4,8 @@ use rowlock_model::Dialect;
 use rowlock_real::{Target as LiveTarget, server};
 use rowlock_scenarios::Case;
 
-/// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. The name `postgres`
-/// stands for `postgres_url`, if there is one.
+/// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. For the name
+/// `postgres`, `postgres_url` is used instead, if there is one.
 ///
 /// # Errors
 /// Fails if the name or the URL is invalid. The message never includes a URL, because it may contain
@@ -32,8 +32,10 @@ pub fn postgres_url() -> Option<String> {
     url.filter(|url| !url.is_empty())
 }
 
-/// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
-/// of the case, provided that it is installed.
+/// Chooses the real server for a case, as `rowlock replay` does: `requested`, or else the case's
+/// kind of database. If that specifies no version, the case's version is used, provided that the
+/// case names it explicitly, or that it is installed and no environment variable selects another
+/// server.
 ///
 /// # Errors
 /// Fails as [`parse_target`] does.

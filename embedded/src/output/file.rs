@@ -59,7 +59,8 @@ pub fn default_directory() -> io::Result<PathBuf> {
     static SUBSTITUTE: OnceLock<PathBuf> = OnceLock::new();
     let path = std::env::temp_dir().join("rowlock");
     let private = || Permissions::from_mode(0o700);
-    // Whether this fails does not matter, only what is there afterward.
+    // Ignore an error, such as that the directory exists. The check below examines whatever is
+    // there now.
     let _ = DirBuilder::new().mode(0o700).create(&path);
     if path
         .symlink_metadata()

@@ -51,11 +51,14 @@ pub trait Verify: Sized {
     /// It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
     ///
     /// # Panics
-    /// Panics if a property is violated or a run is for review. The message shows the steps that matter, with their source
-    /// lines, and ends with the commands that replay it and, with the feature `html`, the path of
-    /// an HTML report, which shows the rows and locks at each step. Also panics if the result is
-    /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
-    /// of invalid SQL, or a limit was reached) or if the exploration
+    /// Panics if a property is violated, or if a run is for review, which means that it ends
+    /// differently from running the processes one after another. The message shows the steps that
+    /// matter, with their source lines, and ends with the commands that replay the run. With the
+    /// feature `html`, it also has the path of an HTML report, which shows the rows and locks at
+    /// each step.
+    ///
+    /// Also panics if the result is inconclusive (no two processes conflicted, a sleep never ended,
+    /// a process ignored the error of invalid SQL, or a limit was reached) or if the exploration
     /// fails to run.
     #[track_caller]
     fn assert_holds(self) -> Exploration;
@@ -69,8 +72,9 @@ pub trait Verify: Sized {
     #[track_caller]
     fn assert_violated(self, name: &str) -> Violation;
 
-    /// Explores and asserts that the worst run is for review, with a finding of this kind. Use this
-    /// for code that can end differently from every serial run in a way that you accept.
+    /// Explores and asserts that the verdict is `review`, with a finding of this kind. That means
+    /// that no property is violated, but some run ends differently from running the processes one
+    /// after another. Use this for code in which you accept that difference.
     ///
     /// # Panics
     /// Panics if there is no such run, a property is violated, a finding has another kind, or the
@@ -167,7 +171,8 @@ pub(crate) fn fail_unexpected(expected: &str, found: &Exploration) -> ! {
     ))
 }
 
-/// Says what a review is and how to proceed. Returns nothing for a violation.
+/// Returns the text that explains the verdict `review` and how to proceed. Returns an empty string
+/// for an actual violation.
 fn review_advice(violation: &Violation) -> String {
     match &violation.finding {
         Some(finding) if violation.is_for_review() => format!(
@@ -288,8 +293,8 @@ pub(crate) fn sanitized(text: &str) -> String {
     sanitize::text(text, &redact::known(), false)
 }
 
-/// Saves a schedule under the name of its test. `ROWLOCK_REPLAY` runs the code again, which sends
-/// the original SQL, so that is not masked.
+/// Saves a schedule under the name of its test. Secrets in its SQL are not masked, because
+/// `ROWLOCK_REPLAY` runs the code again, and the SQL that this sends must match the file.
 fn save(file: &ScheduleFile, test: &TestName) -> io::Result<PathBuf> {
     let path = schedule_directory()?.join(test.file_name());
     write_schedule(&path, &with_valid_labels(file), |_| false)?;

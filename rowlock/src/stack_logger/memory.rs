@@ -44,7 +44,8 @@ pub(super) fn data_segments() -> Vec<Segment> {
 /// Makes the word at `address` writable. Returns false if it is not in one of the [`data_segments`], or
 /// if the system refuses.
 pub(super) fn unprotect(address: usize) -> bool {
-    // Any other page may hold code, which could not be executed afterward.
+    // A page outside the data segments may contain code, which would lose its permission to be
+    // executed.
     let has_address = |segment: &Segment| segment.addresses.contains(&address);
     if !data_segments().iter().any(has_address) {
         return false;
@@ -65,7 +66,7 @@ pub(super) fn unprotect(address: usize) -> bool {
 /// `address` must be aligned, [`unprotect`] must have accepted it, and `function` must behave like the old
 /// function.
 pub(super) unsafe fn replace(address: usize, function: usize) {
-    // SAFETY: The caller vouches for the address.
+    // SAFETY: The caller guarantees that the address is aligned and writable.
     let word = unsafe { AtomicUsize::from_ptr(ptr::with_exposed_provenance_mut(address)) };
     word.store(function, Ordering::SeqCst);
 }

@@ -16,8 +16,9 @@ pub(super) fn redirect() {
     let replacements = [
         (c"send", send as *const c_void),
         (c"sendmsg", sendmsg as *const c_void),
-        // MySQL's C library begins with `send`, and then OpenSSL uses `write`. Without this entry, each
-        // statement would get the line that has opened the connection.
+        // MySQL's C library uses `send` at first, but once TLS is set up, OpenSSL uses `write`.
+        // Without this entry, each statement would be attributed to the line that opened the
+        // connection.
         (c"write", write as *const c_void),
         (c"writev", writev as *const c_void),
     ];
@@ -55,7 +56,8 @@ fn log_send(descriptor: c_int, bytes: &[u8]) {
         && peer.port() == logger.port
     {
         let backtrace = logger.log(json!({ "send": { "port": own.port(), "bytes": bytes } }));
-        // This happens during the handshake, before the connection has a task or a request.
+        // The first write of tokio-postgres is part of the handshake, so the wakers are replaced
+        // before the connection has a task or a request.
         if backtrace.contains("tokio_postgres") || backtrace.contains("tokio-postgres") {
             wakers::redirect();
         }

@@ -1,16 +1,18 @@
 //! Logs where a task begins to wait, and where it is woken.
 //!
-//! A caller of tokio-postgres only puts its request into a queue, and another task sends it. The caller's
-//! stack is visible to us only when it wakes that task or leaves its own waker. Tokio makes the wakers of
-//! spawned tasks itself and has no hook for them, so this module overwrites their tables of functions.
+//! A caller of tokio-postgres only puts its request into a queue, and another task sends it. The
+//! caller's stack can be captured only when it wakes that task or registers its own waker. Tokio
+//! makes the wakers of spawned tasks itself and has no hook for them, so this module overwrites
+//! their tables of functions.
 //!
 //! **Those tables are immutable, so Rust considers that undefined behavior.** It is confined as follows:
 //!
-//! - It happens only in the extra run that finds source lines, and only once tokio-postgres has written
-//!   to the database. A crash of that run costs the lines, not the verdict.
-//! - Each new function calls the old one. If the compiler has relied on a table being constant, it calls
-//!   the old function directly, and only an event is missing. The command gives no line to a request that
-//!   the events do not account for.
+//! - It happens only in the extra run that finds source lines, and only once tokio-postgres has
+//!   written to the database. If that run crashes, the report has no source lines, but the verdict
+//!   is unaffected.
+//! - Each new function calls the old one. If the compiler has relied on a table being constant, it
+//!   calls the old function directly, and only a log entry is missing. The command shows no source
+//!   line for a request whose entries are incomplete.
 //! - If a table shares a segment with code, or if the system refuses to make it writable, no table is
 //!   changed.
 
@@ -24,7 +26,7 @@ use serde_json::json;
 
 use super::{LOGGER, memory};
 
-/// One of Tokio's tables of functions.
+/// The address and the original contents of one of Tokio's waker vtables.
 struct Table {
     address: usize,
     original: RawWakerVTable,
@@ -35,8 +37,8 @@ static TABLES: OnceLock<[Table; 2]> = OnceLock::new();
 
 static REDIRECTION: Once = Once::new();
 
-/// Notes where the current runtime has its tables, in case [`redirect`] needs them. The main future must
-/// await this.
+/// Records the addresses of the current runtime's waker vtables, in case [`redirect`] needs them.
+/// The main future must await this.
 pub(crate) async fn find_waker_tables() {
     let own_table = || {
         poll_fn(|context| {
@@ -96,7 +98,7 @@ impl<const KIND: usize> Wakers<KIND> {
         if let (Some(logger), Some(action)) = (LOGGER.get(), action) {
             logger.log(json!({ action: { "waker": data.addr() } }));
         }
-        // SAFETY: The caller vouches for `data`.
+        // SAFETY: The caller guarantees that `data` belongs to a waker of this kind.
         ManuallyDrop::new(unsafe { Waker::new(data, &TABLES.wait()[KIND].original) })
     }
 

@@ -68,7 +68,8 @@ async fn step(
 ) -> Result<Control<Option<u32>>, ClaimError> {
     let dialect = worker.sessions[0].dialect();
     let pool = Pool::with_sessions(worker.host, worker.sessions);
-    // In-process keys can be per round, because a round settles every row that it claims.
+    // The set of keys that this process holds can start empty in each round, because a round
+    // acknowledges or releases every row that it claims.
     let options = AdvisoryOptions {
         clock: config.options.clock,
         without_probe: config.options.without_probe,

@@ -1,9 +1,10 @@
 //! Monitors for the invariants of the claim strategies and guards.
 //!
 //! The library emits an event whenever its hold on a row changes (`claimed`, `extended`, `settled`,
-//! `lost`, `left`; see [`rowlock_claims::claim`]), and these monitors track those events. A crashed
-//! process holds nothing. Claimed rows are identified by id only, so a scenario can use only one
-//! queue table.
+//! `lost`, `left`; see [`rowlock_claims::claim`]), and these monitors track those events. To
+//! *settle* a row is to end its claim, by acknowledging it, dropping it or scheduling a retry. A
+//! crashed process holds nothing. Claimed rows are identified by id only, so a scenario can use
+//! only one queue table.
 
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::Value;
@@ -49,8 +50,9 @@ pub struct Hold {
 /// Checks that no row is claimed while a running process holds it. With the lease strategy, a row
 /// is held until its lease expires according to the claimer's clock.
 ///
-/// A handler that outlives its lease holds nothing. A claimer whose clock is far enough ahead can
-/// take a row before its holder renews the lease; host clocks cannot guarantee more than that.
+/// A handler that is still running after its lease has expired no longer holds the row. A claimer
+/// whose clock is far enough ahead can take a row before its holder renews the lease. That is not a
+/// violation, because leases that use the workers' own clocks cannot prevent it.
 #[derive(Clone, Copy, Debug)]
 pub struct OneLiveHolder;
 
@@ -116,7 +118,8 @@ impl Monitor for OneLiveHolder {
     }
 }
 
-/// Checks that only the process that most recently claimed a row settles it successfully.
+/// Checks that only the process that most recently claimed a row succeeds in settling it, that is,
+/// in acknowledging it, dropping it or scheduling its retry.
 #[derive(Clone, Copy, Debug)]
 pub struct OnlyTheHolderSettles;
 
@@ -160,7 +163,8 @@ impl Monitor for OnlyTheHolderSettles {
     }
 }
 
-/// Checks that no row is finished twice.
+/// Checks that no row is finished twice. A row is finished when it is acknowledged, dropped or
+/// dead-lettered.
 #[derive(Clone, Copy, Debug)]
 pub struct SettledOnce;
 
@@ -206,7 +210,8 @@ impl Monitor for SettledOnce {
 pub struct Deliveries {
     /// For each row, how many times its attempt counter was incremented.
     counts: Vec<(Value, i64)>,
-    /// The number of crashes and lost connections. Each may have hidden one increment.
+    /// The number of crashes and lost connections. With each, one increment may have been committed
+    /// without the process reporting it.
     faults: i64,
 }
 
@@ -223,7 +228,8 @@ impl Deliveries {
         self.counts.sort_by_cached_key(|(id, _)| id.to_string());
     }
 
-    /// Counts faults that may hide a statement's effect from the monitor.
+    /// Counts the observation if it is a crash or a lost connection. A statement may then have
+    /// taken effect without the process emitting its event.
     fn record_faults(&mut self, observation: &Observation<'_>) {
         if let (
             Choice::Crash(_) | Choice::LoseConnection(..),
@@ -329,7 +335,8 @@ fn event_name<'a>(observation: &Observation<'a>) -> Option<(ProcessId, &'a str)>
 }
 
 /// Checks that, while sessions stay connected, at most one process is between acquiring and
-/// releasing a guard. Supports one guard configuration per scenario.
+/// releasing a guard, which is a mutex based on an advisory lock. All processes of the scenario
+/// must use the same guard.
 #[derive(Clone, Copy, Debug)]
 pub struct OneWriter;
 
@@ -372,14 +379,14 @@ impl Monitor for OneWriter {
     }
 }
 
-/// Checks that a run that reports success did not overlap with another holder of the guard. A
-/// process that lost the guard midway must not succeed.
+/// Checks that a process reports success only if no other process acquired the guard, a mutex based
+/// on an advisory lock, during its writes. A process that lost the guard midway must not succeed.
 #[derive(Clone, Copy, Debug)]
 pub struct SuccessIsExclusive;
 
 impl Monitor for SuccessIsExclusive {
-    /// The processes that are inside the guard, each with whether another process has entered
-    /// since.
+    /// The processes that have acquired the guard and not released it, each with whether another
+    /// process has acquired it since.
     type State = Vec<(ProcessId, bool)>;
 
     fn name(&self) -> &str {

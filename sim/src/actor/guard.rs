@@ -1,4 +1,5 @@
-//! The `guarded-writer` actor: performs one sequence of writes under the configuration write guard.
+//! The `guarded-writer` actor: performs one sequence of writes while it holds a guard, the
+//! advisory-lock mutex of `rowlock_claims::guard`.
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |

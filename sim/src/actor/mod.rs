@@ -91,7 +91,8 @@ pub fn add_monitors<'a>(
     mut explorer: Explorer,
     actors: impl IntoIterator<Item = (&'a str, &'a BTreeMap<Arc<str>, Value>)>,
 ) -> Explorer {
-    // Both the advisory strategy and the lease strategy count every claim as an attempt.
+    // The advisory strategy shares the monitors of the lease strategy, because both count every
+    // claim as an attempt.
     let mut lease = false;
     let mut row_lock = false;
     let mut guard = false;

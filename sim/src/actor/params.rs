@@ -95,9 +95,11 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// Returns the table to claim from: `table = "job"`, and one column per role.
+    /// Returns the queue table from the parameters: its name in `table`, which defaults to `job`,
+    /// and the name of each special column in a parameter such as `attempt` or `locked_until`.
     ///
-    /// The `id` and `attempt` columns default to those names. An empty name disables a role.
+    /// The `id` and `attempt` columns default to those names. An empty name means that the table
+    /// does not have that optional column.
     pub(super) fn table(&mut self) -> Result<Table, ActorError> {
         let name = self.text("table")?.unwrap_or("job");
         let id = self.text("id")?.unwrap_or("id");
@@ -121,7 +123,8 @@ impl<'a> Params<'a> {
         Ok(table)
     }
 
-    /// Returns how each row is settled, such as `settle = "ack"` or `settle = "retry after 5s"`.
+    /// Returns what the worker does with each claimed row when it has handled it, from a parameter
+    /// such as `settle = "ack"` or `settle = "retry after 5s"`.
     pub(super) fn settlement(&mut self) -> Result<Settlement, ActorError> {
         let Some(text) = self.text("settle")? else {
             return Ok(Settlement::Ack);
@@ -144,7 +147,8 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// Returns the options of a round: `limit = 2` and `batch_ack = true`.
+    /// Returns the worker's options from the parameters `limit`, the number of rows per claim, and
+    /// `batch_ack`.
     pub(super) fn worker_options(&mut self) -> Result<WorkerOptions, ActorError> {
         Ok(WorkerOptions {
             limit: self.number("limit", 1)?,
@@ -159,7 +163,8 @@ impl<'a> Params<'a> {
         Ok(self.keyword("clock", &words)?.unwrap_or_default())
     }
 
-    /// Returns the FIFO guard, if any: `fifo = "lock"` or `"counts"`.
+    /// Returns the method that makes workers claim rows strictly in order, if any: `fifo = "lock"`
+    /// or `"counts"`.
     pub(super) fn fifo(&mut self) -> Result<Option<FifoGuard>, ActorError> {
         let words = [("lock", FifoGuard::Lock), ("counts", FifoGuard::Counts)];
         self.keyword("fifo", &words)

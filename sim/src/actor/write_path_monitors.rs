@@ -1,5 +1,5 @@
-//! Monitors for the invariants that the write paths provide to their callers. They check the events
-//! that the `write-path` and `transaction` actors emit.
+//! Monitors for the guarantees that the read-modify-write transactions of `rowlock_lnd` give their
+//! callers. They check the events that the `write-path` and `transaction` actors emit.
 
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
@@ -37,7 +37,8 @@ fn event_values<'a>(observation: &Observation<'a>, name: &str) -> Option<&'a [Va
     }
 }
 
-/// Checks that no database error reaches a caller.
+/// Checks that no database error reaches a caller. The library must retry a transaction that fails
+/// because of a concurrent one.
 #[derive(Clone, Copy, Debug)]
 struct LostRaceIsInvisible;
 

@@ -26,7 +26,8 @@ struct Exchange {
     after: Mark,
 }
 
-/// The prefix of the most recently executed permutation.
+/// The initial exchanges of the most recently executed permutation, with the server state from
+/// which they started.
 #[derive(Clone, Debug)]
 struct Prefix {
     fingerprint: u128,
