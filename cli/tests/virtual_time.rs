@@ -63,7 +63,7 @@ fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
     let worker = shell_command("SELECT 1 WHERE pg_try_advisory_lock(1); poll 1; SELECT 2");
     let options = ["--never=SELECT WHERE false", "--delays=1"];
     let checked = run(directory().path(), &options, &worker);
-    assert_reports(&checked, 0, &[" holds ", "skipped its further rounds"]);
+    assert_reports(&checked, 0, &[" holds ", "wakes up many times"]);
 }
 
 #[test]

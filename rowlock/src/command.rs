@@ -51,7 +51,8 @@ pub(crate) fn check(
     let objects: Vec<Value> = objects.collect();
     let is_case = |object: &&Value| object["type"] == "case";
     if objects.iter().filter(is_case).count() > 1 {
-        let message = "the options select several cases, but a check has one result";
+        let message = "the options select several cases, but a check has one result; pass at most \
+                       one database and one isolation level";
         return Err(Error::new(message));
     }
     let code = output.status.code();

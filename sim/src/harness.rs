@@ -289,9 +289,10 @@ impl SimHarness {
             Progress::Done(database::Response::Batch(_)) => {
                 unreachable!("a statement got a script response")
             }
-            Progress::Blocked | Progress::Paused => {
-                Err(DbError::unsupported("an observer query that blocks", None))
-            }
+            Progress::Blocked | Progress::Paused => Err(DbError::unsupported(
+                "a query that blocks while checking the state of a run",
+                None,
+            )),
         };
         self.db.undo_to(mark);
         result

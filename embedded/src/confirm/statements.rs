@@ -116,12 +116,16 @@ fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> 
         return (has_query && !is_run).then_some("the query of the property was not run");
     }
     match violation.property.guarantee() {
-        Some(Guarantee::NoRace | Guarantee::Serializable) => Some("the serial orders were not run"),
+        Some(Guarantee::NoRace | Guarantee::Serializable) => {
+            Some("the processes were not also run one after another, for comparison")
+        }
         Some(Guarantee::NoLeak) => Some("the locks of the sessions were not examined"),
         Some(Guarantee::CanFinish | Guarantee::NoStarvation) => {
             Some("one run cannot show that a process never makes progress")
         }
-        None if violation.property == Property::Stuck => Some("no timer was given time to expire"),
+        None if violation.property == Property::Stuck => {
+            Some("the replay did not wait to see whether a timeout would end the wait")
+        }
         Some(_) | None => None,
     }
 }

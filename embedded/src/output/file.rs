@@ -95,7 +95,8 @@ fn create_directory(directory: &Path) -> io::Result<()> {
         };
         if path.symlink_metadata().is_ok_and(is_foreign) && path.parent().is_some_and(is_shared) {
             let message = format!(
-                "{} is another user's link in a shared directory",
+                "{} is another user's link in a shared directory, so Rowlock does not follow it; \
+                 choose another path",
                 path.display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));

@@ -333,7 +333,10 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
     let scope = explorer.scope();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
-        Err(error) => fail(&format!("the run diverged from the schedule: {error}")),
+        Err(error) => fail(&format!(
+            "the run diverged from the schedule: {error}\nIf the code has changed since the \
+             schedule was saved, unset {REPLAY_VARIABLE} to run the full search again."
+        )),
     };
     let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
     let Some(violation) = replayed.into_violation() else {

@@ -44,7 +44,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let deadline = match params.duration("deadline")? {
         None => Deadline::default(),
         Some(duration) => Deadline::from_seconds(duration.as_secs_f64())
-            .map_err(|error| invalid_param("deadline", &error.to_string()))?,
+            .map_err(|_| invalid_param("deadline", "between 0.001 and 300 seconds"))?,
     };
     // This mutation does not apply, because the actor reads no schema.
     let mut mutations = Mutation::NAMED.to_vec();

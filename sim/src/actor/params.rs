@@ -34,7 +34,7 @@ impl<'a> Params<'a> {
         match self.get(name) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
-            Some(_) => Err(invalid_param(name, "a text")),
+            Some(_) => Err(invalid_param(name, "a string")),
         }
     }
 

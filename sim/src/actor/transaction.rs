@@ -37,7 +37,7 @@ struct Config {
 
 /// The process has no session.
 #[derive(Debug, thiserror::Error)]
-#[error("a transaction needs a session")]
+#[error("the `transaction` actor needs a session; set `sessions = 1`")]
 struct NoSession;
 
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {

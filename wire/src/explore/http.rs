@@ -161,7 +161,10 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let notes = doubtful.map(|(request, by_status)| {
         let statuses: Vec<String> = by_status.keys().map(describe).collect();
         let statuses = statuses.join(" or ");
-        format!("`{name}` responded to {request} with {statuses}")
+        format!(
+            "`{name}` responded to {request} with {statuses}, so the request may never have \
+             reached the code that you want to check"
+        )
     });
     notes.map(Note::coverage).collect()
 }
@@ -192,6 +195,7 @@ pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> 
             Cutoff::new(&format!(
                 "`{name}` exited before its first request in every run"
             ))
+            .hint("a server must keep running until it has responded to its requests")
         } else {
             Cutoff::new(&format!(
                 "`{name}` handled its requests without sending a statement"

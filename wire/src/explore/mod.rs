@@ -190,7 +190,11 @@ impl Stop {
             .hint(
                 "if the loop ends by itself, raise `--program-repeats`; otherwise limit its \
                  attempts, or sleep between them",
-            ).notes([Note::hint("if it is a heartbeat that catches up on missed ticks, shorten the pauses with ").setting(Setting::MaxDelay, "")]),
+            )
+            .notes([Note::hint(
+                "if it is a heartbeat that catches up on missed ticks, shorten the pauses with ",
+            )
+            .setting(Setting::MaxDelay, "")]),
             Stop::Polls(count) => Cutoff::new(&format!(
                 "`{name}` keeps polling: it repeated the same requests {count} times"
             ))
@@ -203,13 +207,20 @@ impl Stop {
             Stop::FileLock => Cutoff::new(&format!(
                 "`{name}` uses a file lock, which Rowlock does not schedule"
             ))
-            .hint("on a real server, its instances share their files; a lock in the database is explored"),
+            .hint(
+                "take the lock in the database instead, or check on a real server, where the \
+                 instances of the program share their files",
+            ),
             Stop::Service(error) => Cutoff::new(&format!("`{name}` {error}"))
                 .hint("the service must be running during the check"),
             Stop::StatefulService(service, read, write) => Cutoff::new(&format!(
                 "`{name}` depends on the state of the service at {service}, which is not explored"
             ))
-            .hint(&format!("`{write}` changed the response to `{read}`")),
+            .hint(&format!("`{write}` changed the response to `{read}`"))
+            .hint(
+                "the simulator reuses each response of a service in all runs, so it needs a \
+                 service, or a mock, whose responses do not depend on earlier calls",
+            ),
             Stop::Cancels => Cutoff::new(&format!(
                 "`{name}` canceled a statement, which is not explored"
             ))
@@ -373,7 +384,8 @@ impl ExternalProgram for SharedRecording {
         let assumptions = [
             (
                 has_real_time && reads_clock && has_slept,
-                "reads its clock, but no time was taken to pass in its sleeps",
+                "reads its clock and sleeps, but has no virtual clock here, so the search assumed \
+                 that no time passes while it sleeps",
             ),
             (
                 has_real_time && requests.any(|(_, request)| listens(request)),
@@ -390,7 +402,8 @@ impl ExternalProgram for SharedRecording {
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),
-                "was taken to be idle after a pause, because this system offers no exact test",
+                "was assumed to be waiting whenever it had sent nothing for a moment, which may \
+                 have been too early; only on Linux can Rowlock detect that exactly",
             ),
         ];
         let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);

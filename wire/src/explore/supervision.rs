@@ -82,7 +82,8 @@ impl Denials {
         let path = self.log().changed_file.clone()?;
         Some(Note::hint(format!(
             "`{name}` changes {}, and on the simulator each process has its own copy of the files; \
-             if they share data or a lock through a file, only a check on a real server is right",
+             if they share data or a lock through a file, this result may be wrong, so check on a \
+             real server instead",
             path.display()
         )))
     }
@@ -128,8 +129,9 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let limits = recording.time.seconds.iter();
     let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
     let untried = format!(
-        "reacts to the length of a pause in more ways than were tried; its pauses ended only after \
-         {}a deadline, a step of another process or the longest delay",
+        "reacts to the length of a pause in more ways than were tried, so a race that needs a \
+         pause of another length may have been missed; the pauses that were tried ended after \
+         {}a deadline, a step of another process or the longest allowed delay",
         String::from_iter(lengths)
     );
     let assumptions = [
@@ -137,15 +139,15 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
         (
             recording.steps().any(may_be_late),
             note(
-                "sleeps again and again in some runs; once it had done so often, a pause of another \
-                 process skipped its further rounds",
+                "sleeps and wakes up many times in some runs; once it had done so often, its \
+                 further wake-ups during a pause of another process were skipped",
             ),
         ),
         (
             recording.steps().any(|step| step.behavior.drops_work),
             note(
-                "was stopped with work pending after its last response, once its timers had begun \
-                 to repeat their statements",
+                "was stopped with work pending after its last response, because its timers kept \
+                 sending statements, as a periodic task does; that later work was not checked",
             ),
         ),
         (
@@ -158,8 +160,8 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
         (
             recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))),
             note(
-                "sends times as numbers or values derived from them; those were a few milliseconds \
-                 ahead of the server's clock",
+                "sends the current time as a number, or a value computed from it; those times were \
+                 a few milliseconds ahead of the database server's clock",
             ),
         ),
     ];

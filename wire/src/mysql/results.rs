@@ -54,7 +54,10 @@ impl ResultWriter<'_> {
         report: &MySqlReport,
     ) -> Result<(), DbError> {
         if batch.replies.len() != report.results.len() {
-            return Err(DbError::unsupported("describing this statement", None));
+            return Err(DbError::unsupported(
+                "describing the result of this statement",
+                None,
+            ));
         }
         if batch.replies.is_empty() && batch.error.is_none() {
             self.outbox.ok(OkPacket::new(status_flags(report.status)));

@@ -467,7 +467,8 @@ impl Answer<'_> {
             width.is_none_or(|width| width == 0 || width == described)
         };
         let description = self.descriptions.get(index).filter(matches_result);
-        description.ok_or_else(|| DbError::unsupported("describing this statement", None))
+        description
+            .ok_or_else(|| DbError::unsupported("describing the result of this statement", None))
     }
 
     /// Returns the result columns of a statement that has succeeded, if it has a result set.

@@ -48,7 +48,7 @@ pub enum ServeError {
     #[error("the command was stopped")]
     Stopped,
     /// The engine panicked with this message, and its state is lost.
-    #[error("the simulator failed, which is a bug in Rowlock: {0}")]
+    #[error("the simulator failed, which is a bug in Rowlock; please report it: {0}")]
     Panic(String),
 }
 

@@ -297,7 +297,8 @@ impl Recording {
         applies.then(|| {
             Note::assumption(format!(
                 "`{}` counted as idle while it slept in the middle of its work; it finished that \
-                 work, but may have left further jobs in the queue",
+                 work, but may have left further jobs in the queue; to avoid that, let it wait for \
+                 the idle signal only between its polls",
                 self.name
             ))
         })
