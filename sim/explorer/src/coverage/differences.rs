@@ -1,4 +1,5 @@
-//! Notes that name the statements to which a known difference of the simulator applies.
+//! Notes that name the statements for which the simulator is known to behave differently from a
+//! real server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,12 +14,14 @@ use crate::explorer::ActiveExploration;
 const NAMES_SHOWN_MAX: usize = 3;
 
 impl ActiveExploration {
-    /// Returns one note for each known difference that applies.
+    /// Returns one note for each known difference between the simulator and a real server that
+    /// affects a statement of this search.
     pub(crate) fn difference_notes(&self) -> Vec<Note> {
         self.notes_on_differences(|_| true)
     }
 
-    /// Returns one note for each known difference that applies and can be the cause of a violation.
+    /// Like `difference_notes`, but only for the differences between the simulator and a real
+    /// server that can cause a violation which the real server does not have.
     pub(crate) fn false_alarm_notes(&self) -> Vec<Note> {
         self.notes_on_differences(|difference| difference.can_cause_false_alarm)
     }

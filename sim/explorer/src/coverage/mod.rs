@@ -42,27 +42,31 @@ struct StatementCoverage {
     label: Option<Label>,
     sql: Arc<str>,
     succeeded: bool,
-    /// Whether it writes rows, and whether it has ever affected one.
+    /// Whether the statement is a write, such as an `UPDATE`. `has_matched` says whether it has
+    /// affected a row in any run.
     is_write: bool,
     has_matched: bool,
     /// The first error, preferring one that no injected fault explains.
     error: Option<DbError>,
     /// The first error of class `invalid`, preferring one that is caused by the SQL text.
     invalid: Option<DbError>,
-    /// The first error that [is a rejection](is_rejection).
+    /// The first error that [the statement or the data has caused](is_rejection), such as a
+    /// constraint violation, as opposed to timing or an injected fault.
     rejection: Option<DbError>,
     deadlocked: bool,
     /// Whether the process finished directly after a deadlock, apart from rolling back.
     gave_up_on_deadlock: bool,
 }
 
-/// The fate of one sleep or timeout, identified by its step name and its place in the source code.
+/// What has happened to one sleep or timeout over all runs. It is identified by its step name and
+/// its place in the source code.
 struct SleepCoverage {
     label: Option<Label>,
-    /// The request with the longest duration.
+    /// The sleep request, with the longest duration that any run has asked for.
     sleep: Sleep,
     ended: bool,
-    /// Whether the process itself dropped it in some run.
+    /// Whether the process dropped the sleep before it ended in some run, as happens to a timeout
+    /// when the operation finishes first.
     canceled: bool,
 }
 
@@ -99,7 +103,8 @@ impl<'a> Coverage<'a> {
                             }
                         }
                     }
-                    // A program states its own assumptions about these.
+                    // The sleep of an external program only marks a run that was not followed
+                    // further. The program's own notes report that.
                     HostRequest::Sleep(_) if spec.external.is_some() => {}
                     HostRequest::Sleep(sleep) => {
                         coverage.stays_asleep |=
@@ -177,7 +182,7 @@ impl StatementCoverage {
             self.is_write = true;
             self.has_matched |= result.affected > 0;
         }
-        // A statement that fails has no tag.
+        // A statement that fails returns no command tag, so classify it by its SQL text.
         self.is_write |= matches!(response.sql_outcome(), Some(Err(_)))
             && Verb::of(&self.sql, dialect).is_write();
     }

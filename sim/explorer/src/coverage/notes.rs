@@ -12,7 +12,7 @@ use crate::explorer::ActiveExploration;
 use crate::program::DeclaredStep;
 use crate::state::connect_script::ConnectChange;
 
-/// The number of characters of its SQL by which a note identifies an unnamed step.
+/// The maximum number of characters of SQL that a note quotes to identify a step without a name.
 const SQL_SHOWN_MAX: usize = 60;
 
 impl ActiveExploration {
@@ -38,8 +38,10 @@ impl ActiveExploration {
             .or_else(|| self.schema_change_on_connect())
     }
 
-    /// Returns the name of a process whose connect script has made `change`. The change could fail beside
-    /// another process, but these scripts run one after another, before the search.
+    /// Returns the name of a process whose connect script (the SQL that runs on each new session)
+    /// has made `change`, if there are at least two processes. The change could fail if another
+    /// process ran at the same time. The search does not check that, because these scripts run one
+    /// after another before it begins.
     fn process_that_changed(&self, change: ConnectChange) -> Option<&str> {
         let config = &self.global.config;
         if config.actors.len() < 2 {
@@ -58,8 +60,10 @@ impl ActiveExploration {
         ))
     }
 
-    /// Most applications set SQLite's journal mode whenever they connect. That changes the file only the
-    /// first time, so the search still covers every later start.
+    /// Returns a note if a connect script has switched SQLite's journal mode. Unlike a schema
+    /// change, this does not make the verdict `vacuous`. Most applications set the mode whenever
+    /// they connect, which changes the file only the first time, so the search still covers every
+    /// later start.
     fn journal_mode_note(&self) -> Option<Note> {
         let name = self.process_that_changed(ConnectChange::JournalMode)?;
         Some(Note::assumption(format!(
@@ -170,7 +174,8 @@ impl ActiveExploration {
         notes
     }
 
-    /// Returns a note if the size of the pooler has kept transactions from overlapping.
+    /// Returns a note if a client has had to wait for a server connection of the connection pooler,
+    /// so that the size of the pool has limited how many transactions overlapped.
     pub(crate) fn pool_note(&self) -> Option<Note> {
         if !self.global.findings.has_exhausted_pool {
             return None;
@@ -185,8 +190,9 @@ impl ActiveExploration {
         )))
     }
 
-    /// Returns a note for each script or Rust process that reads its clock before its first request.
-    /// No clock advance can come before that.
+    /// Returns a note for each script or Rust process that reads its clock before its first
+    /// request. That reading happens before the search can advance the clock, so no run covers a
+    /// later start of the process.
     fn start_time_notes(&self) -> Vec<String> {
         let global = &self.global;
         let mut programs: Vec<usize> = global
@@ -216,7 +222,9 @@ impl Coverage<'_> {
         self.spec.steps.iter().find(|step| step.name == *label)
     }
 
-    /// Names a step. One from a file of SQL has no name of its own, and goes by its text and its line.
+    /// Returns the words that identify a step in a message, normally its name in backticks. A step
+    /// from an SQL file has no name, and is identified by the beginning of its SQL and its
+    /// `path:line`.
     pub(super) fn title(&self, statement: &StatementCoverage) -> String {
         let step = self.declared(statement);
         match step.and_then(|step| step.origin.as_ref()) {
@@ -235,7 +243,8 @@ impl Coverage<'_> {
     fn ignored_invalid_sql(&self) -> Option<String> {
         self.statements.iter().find_map(|statement| {
             let error = statement.invalid.as_ref().filter(|e| e.is_invalid_sql())?;
-            // The server might have executed a statement that the simulator cannot parse.
+            // Report a parse error even if the process expects invalid SQL, because a real server
+            // might accept a statement that the simulator cannot parse.
             if self.spec.allows_invalid_sql && !error.is_parser_failure() {
                 return None;
             }
@@ -247,7 +256,8 @@ impl Coverage<'_> {
         })
     }
 
-    /// Describes the first step that is a [dead end](RejectedStep::dead_end).
+    /// Describes the first step that fails in every run and thereby makes the check meaningless,
+    /// for example because the later steps never run. See [`RejectedStep::dead_end`].
     fn dead_end(&self, dialect: Dialect) -> Option<String> {
         let mut statements = self.statements.iter();
         statements.find_map(|statement| self.describe_dead_end(statement, dialect))
@@ -286,7 +296,8 @@ impl Coverage<'_> {
                 entry.name()
             ));
         }
-        // Each sleep of a loop has ended at least once, but code may follow the loop.
+        // Every sleep has ended in some run, but a process that sleeps in a loop can still use up
+        // its sleeps before it reaches the code after the loop.
         (self.stays_asleep && !self.finishes)
             .then(|| format!("`{name}` never finishes, because it is left asleep; {advice}"))
     }
@@ -311,7 +322,8 @@ impl Coverage<'_> {
         self.sleeps.iter().filter(never_fires).map(note).collect()
     }
 
-    /// Returns a note for each step that never succeeds or that can fail with class `invalid`.
+    /// Returns a note for each step that never succeeds, or that fails in some run with an error of
+    /// `ErrorClass::Invalid`, such as a division by zero.
     fn error_notes(&self, dialect: Dialect) -> Vec<String> {
         let note = |statement: &StatementCoverage| {
             // Code that runs only after a connection is lost is expected to fail.
@@ -347,7 +359,8 @@ impl Coverage<'_> {
     /// condition share a note.
     fn skipped_step_notes(&self) -> Vec<String> {
         let mut skipped: Vec<(Option<&str>, Vec<String>)> = Vec::new();
-        // The steps after one that no process gets past need no note of their own.
+        // The conditions of the steps that no run gets past, with `None` for an unconditional step.
+        // The later steps that this keeps from running need no note of their own.
         let mut dead_ends = Vec::new();
         for step in self.spec.steps.iter().filter(|step| !step.closes_session) {
             if dead_ends.contains(&None) || dead_ends.contains(&step.condition) {
@@ -434,7 +447,9 @@ impl Coverage<'_> {
         })
     }
 
-    /// Returns a note if a `WHERE` clause reads the clock, for a search without a clock budget.
+    /// Returns a note if a `WHERE` clause reads the clock, as in `expires_at < now()`. It is called
+    /// only if `Bounds::clock` is 0, in which case the search may never see such a condition
+    /// change.
     fn frozen_clock_note(&self, dialect: Dialect, has_slept: bool) -> Option<Note> {
         let reads_clock = |statement: &&StatementCoverage| {
             let source = self.declared(statement).and_then(|step| step.sql.as_ref());

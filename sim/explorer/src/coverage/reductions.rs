@@ -10,8 +10,9 @@ use super::notes::abbreviate;
 use crate::explorer::ActiveExploration;
 
 impl ActiveExploration {
-    /// Returns a note for each statement whose observations have turned off a reduction that would
-    /// otherwise apply.
+    /// Returns a note for each statement that has turned off a state-space reduction which would
+    /// otherwise apply. A statement does so by reading state that the reduction ignores, such as
+    /// `pg_locks` or a session id.
     pub(super) fn reduction_notes(&self) -> Vec<Note> {
         if self.scope.random_runs.is_some() {
             return Vec::new();
@@ -37,7 +38,8 @@ impl ActiveExploration {
         notes
     }
 
-    /// Returns the names, as in `--reduce`, of the reductions that these observations rule out.
+    /// Returns the names, as in `--reduce`, of the enabled reductions that no longer apply once a
+    /// statement has read the kinds of server state in `observed`.
     fn disabled_reductions(&self, observed: &[Observed]) -> Vec<&'static str> {
         let on = self.reductions;
         let db = &self.global.db;
@@ -90,7 +92,8 @@ impl ActiveExploration {
     }
 }
 
-/// Describes the most far-reaching of a statement's observations.
+/// Describes what a statement has read, as a phrase that follows the statement's name in a note. If
+/// it has read several kinds of server state, describes the one that turns off the most reductions.
 fn describe(observed: &[Observed]) -> &'static str {
     match () {
         () if observed.contains(&Observed::Activity) => "inspects the server or its other sessions",

@@ -1,4 +1,5 @@
-//! Collects the facts that tell whether a search without a violation shows nothing.
+//! Decides whether a search that has found no violation is `vacuous`, meaning that it has not
+//! exercised the code enough to prove anything.
 
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_oracle::{SearchFacts, vacuity};
@@ -7,9 +8,12 @@ use crate::explorer::ActiveExploration;
 use crate::property::check::PropertyKind;
 
 impl ActiveExploration {
-    /// Returns the reason why the result is vacuous, if it is.
+    /// Returns the reason why a search without a violation proves nothing, such as that no two
+    /// processes conflicted, if there is one. `ends` is the number of times that the search saw all
+    /// processes finish.
     pub(crate) fn vacuity_reason(&mut self, ends: u64) -> Option<VacuousReason> {
-        // A function or a trigger can write although no reply says so.
+        // Use the server's count of committed writes too, because a function or a trigger can write
+        // rows that no statement reports as affected.
         let has_committed = self.global.write_count() > self.global.config.initial_writes;
         let coverage = self.coverage();
         let statements = || coverage.iter().flat_map(|process| &process.statements);

@@ -244,7 +244,8 @@ impl Configure for Memoized {
     fn skip_draws(&mut self, count: u64) {
         let server = self.0.get_mut();
         server.catch_up().skip_draws(count);
-        // The count is not part of a fingerprint, but it changes the results of statements.
+        // Skipping random draws changes the results of statements without changing the fingerprint,
+        // so the memoized results no longer apply.
         if server.is_memoizing() {
             server.forget_results();
         }
@@ -496,7 +497,8 @@ impl RenameSessions for Memoized {
             return *cached;
         }
         let db = server.catch_up();
-        // Colors are computed from digests, so bring those up to date first.
+        // A session's color (the hash by which symmetry reduction sorts sessions) is computed from
+        // the server's cached digests. Computing the fingerprint brings those up to date.
         db.fingerprint();
         let color = renaming_of(db).session_color(session, single);
         server.table.colors.insert(key, color);

@@ -19,7 +19,8 @@ const ENTRIES_MAX: usize = 1 << 17;
 /// them indefinitely.
 const RESPONSES_MAX: usize = 1 << 16;
 
-/// The number of steps between checks of whether memoization pays off.
+/// The number of steps between two checks of the memo table's hit rate. If nearly all lookups miss,
+/// memoization is turned off.
 const HIT_RATE_INTERVAL: u64 = 1 << 12;
 
 /// An operation that changes the server state.
@@ -48,10 +49,11 @@ pub(super) enum Outcome {
 struct Edge {
     operation: Operation,
     outcome: Outcome,
-    /// The footprint, if one was being recorded when the step was executed.
+    /// The objects that the step read and wrote, if they were being recorded when it was executed.
     footprint: Option<Rc<Footprint>>,
     to: u32,
-    /// The increase of the committed version.
+    /// The amount by which the step increases `committed_version`, the counter of changes to the
+    /// committed data.
     commits: u64,
 }
 
@@ -60,7 +62,8 @@ struct Edge {
 pub(super) struct ServerState {
     pub(super) fingerprint: u128,
     pub(super) now_micros: i64,
-    /// For each session, whether it is busy, whether it is gone, and whether it has timeouts.
+    /// For each session, the results of `is_busy`, `is_terminated` and `has_timeouts`, in that
+    /// order.
     pub(super) sessions: Box<[[bool; 3]]>,
     pub(super) pending: Box<[ServerEvent]>,
     pub(super) deadlines: Option<Box<[i64]>>,
@@ -68,8 +71,8 @@ pub(super) struct ServerState {
     pub(super) waiter_without_blocker: Option<SessionId>,
 }
 
-/// Identifies a query on the committed state: the state, the statement, its arguments, and whether
-/// only the first row matters.
+/// Identifies a query on the committed data: the id of the server state, the statement, its
+/// arguments, and whether it is run with `query_unordered` instead of `query`.
 type QueryKey = (u32, StatementId, Box<[Value]>, bool);
 
 /// The result of a query and its footprint.
@@ -103,7 +106,8 @@ impl MemoTable {
 /// A step on the current path.
 #[derive(Clone, Copy, Debug)]
 struct PathStep {
-    /// The index of its edge, or `u32::MAX` if it was executed immediately without one.
+    /// The index of the step's memoized transition in `MemoTable::edges`, or `u32::MAX` if the step
+    /// was executed at once instead of being looked up.
     edge: u32,
     /// The state before the step.
     state: Option<u32>,
@@ -119,7 +123,9 @@ pub(super) struct LazyServer {
     mode: MemoMode,
     /// The preemption point at which the next operation pauses.
     pub(super) pause: Option<PauseAt>,
-    /// The fingerprint rules under which the memo table is valid.
+    /// The value of the server's `fingerprint_rules` when the memo table was last cleared.
+    /// Fingerprints are not comparable across different values, so the table is cleared again if it
+    /// changes.
     rules: u64,
     pub(super) table: MemoTable,
     path: Vec<PathStep>,
@@ -132,7 +138,8 @@ pub(super) struct LazyServer {
     pub(super) sessions: u8,
     pub(super) recording: bool,
     pub(super) footprints: Vec<Rc<Footprint>>,
-    /// The footprint common to all steps, if there is one.
+    /// The objects that the server counts as accessed by every step, even by one that does nothing,
+    /// if there are any.
     pub(super) base_footprint: Option<Rc<Footprint>>,
     /// The number of steps requested and the number executed.
     pub(super) steps: (u64, u64),
@@ -204,7 +211,8 @@ impl LazyServer {
         }
     }
 
-    /// Returns the server for a step that is executed immediately.
+    /// Adds a step that is not looked up in the memo table to the path, so that it can be undone,
+    /// and returns the underlying server on which the caller must execute it.
     fn begin_direct_step(&mut self) -> &mut BoxedEngine {
         if self.is_on() {
             self.push_step(u32::MAX);
@@ -390,7 +398,8 @@ impl LazyServer {
     /// Executes an operation for the first time and memoizes it.
     fn execute_and_memoize(&mut self, from: u32, act: Operation) -> Outcome {
         self.catch_up();
-        // Digests computed before the mark stay valid when the step is undone.
+        // Update the server's cached hashes before the undo mark is taken. They then stay valid
+        // when the step is undone, and need not be computed again.
         self.db.fingerprint();
         let before = self.committed;
         self.begin_direct_step();
@@ -417,7 +426,8 @@ impl LazyServer {
         self.state_id = None;
         self.check_rules();
         let to = self.state_id();
-        // Otherwise the memo table was cleared during the step.
+        // Do not memoize an interrupted step, or one during which the table was cleared, because
+        // the state id `from` is then no longer valid.
         if self.path[index].state == Some(from) && !interrupt::is_pending() {
             let edge = self.table.edges.len() as u32;
             self.table.edges.push(Edge {

@@ -1,6 +1,7 @@
 //! Fingerprints that omit what no process or property can observe.
 //!
-//! The search still executes concrete states. Only the key under which it stores them is abstract:
+//! The search still executes concrete states. Only the key under which it stores a visited state
+//! omits details, so that states which differ only in these details are explored once:
 //!
 //! * The server omits dead columns and reduces timestamps to their relation to the clock, following
 //!   its [data-flow analysis](rowlock_engine::dataflow).
@@ -29,11 +30,14 @@ use crate::state::global::{Budget, ClientState, Connection, GlobalState, Phase};
 use crate::state::learned::Fact;
 use crate::state::trie::NodeId;
 
-/// The largest group whose names all have the same length. Longer names might not fit a column that
-/// shorter ones do.
+/// Process names are treated as interchangeable only for up to this many identical processes. From
+/// `worker-10` on, the names differ in length, and a longer name might not fit into a column that
+/// the shorter ones fit into.
 const MAX_RENAMED_GROUP: usize = 9;
 
-/// Returns what the server's analysis may omit for these processes.
+/// Returns the options that tell the server which details it may omit from its fingerprints, given
+/// the enabled reductions and the processes: unread columns, exact timestamps, and the values of
+/// process names and generated UUIDs.
 pub(crate) fn usage_options(reductions: Reductions, specs: &[ProcessSpec]) -> UsageOptions {
     let is_renamable = |spec: &ProcessSpec| spec.is_opaque && spec.count <= MAX_RENAMED_GROUP;
     let groups = specs.iter().filter(|spec| spec.count > 1);
@@ -46,31 +50,39 @@ pub(crate) fn usage_options(reductions: Reductions, specs: &[ProcessSpec]) -> Us
     }
 }
 
-/// The assumptions on which abstract fingerprints rest. The search restarts when they change.
+/// The current rules for abstract fingerprints, which are state hashes that omit details that
+/// nothing can observe. The rules follow from what the search has seen so far. If they change,
+/// earlier fingerprints are invalid, and the search restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AbstractionRules {
-    /// Whether abstract fingerprints are used. Otherwise they would merge nothing more.
+    /// Whether abstract fingerprints are used. They are not if they would merge no more states than
+    /// ordinary fingerprints do.
     pub(crate) is_active: bool,
-    /// Whether names and UUIDs are renamed.
+    /// Whether states that differ only by a consistent renaming of process names and generated
+    /// UUIDs get the same fingerprint.
     pub(crate) renames_identifiers: bool,
-    /// Whether the sessions of ended processes are closed immediately and left out.
+    /// Whether the server detects at once the disconnect of a session that holds no lock or
+    /// transaction, and processes that have finished or crashed are omitted from the fingerprint.
     pub(crate) merges_ended: bool,
-    /// Whether time can pass without the clock budget.
+    /// Whether the clock may move even if `Bounds::clock` is used up, because some process sleeps
+    /// or reads its clock. Future timestamps must then stay exact in the fingerprint.
     has_free_time: bool,
     /// Whether a process has read its clock.
     is_clock_observed: bool,
     projection_version: u32,
 }
 
-/// A history of a process, with its identifiers set apart.
+/// The hash of a process's history (the inputs that it has received), with the process names and
+/// generated UUIDs in it listed separately, so that they can be renamed.
 #[derive(Clone, Debug)]
 struct HistoryDigest {
-    /// The digest of everything else.
+    /// The hash of the history, with a placeholder for each of the `identifiers`.
     shape: u128,
     identifiers: Vec<Arc<str>>,
 }
 
-/// Hashes a history, and collects the identifiers in it instead of hashing them.
+/// A hasher for a process's history. It hashes a placeholder for each process name or generated
+/// UUID, and collects the actual values in `identifiers`.
 struct IdentifierCollector<'a> {
     digest: Digest,
     identifiers: Vec<Arc<str>>,
@@ -93,7 +105,8 @@ impl Hasher for IdentifierCollector<'_> {
     }
 }
 
-/// Computes abstract fingerprints.
+/// Computes abstract fingerprints: state hashes that omit the details that no process or property
+/// can observe, such as columns that nothing reads.
 #[derive(Debug)]
 pub(crate) struct StateAbstraction {
     enabled: Reductions,
@@ -103,10 +116,12 @@ pub(crate) struct StateAbstraction {
     histories: Vec<Vec<Option<HistoryDigest>>>,
 }
 
-/// The properties of the current state that its canonicalization needs.
+/// The information about the current state that is computed once, and then used both to sort
+/// identical processes and to compute the abstract fingerprint.
 pub(super) struct AbstractView {
     view: View,
-    /// For each process, whether it is left out.
+    /// For each process, whether it is omitted from the fingerprint, because it has ended and its
+    /// sessions can no longer affect anything.
     has_ended: Vec<bool>,
     omitted: Vec<SessionId>,
 }
@@ -140,7 +155,9 @@ impl StateAbstraction {
     }
 
     fn rules_for(&self, global: &GlobalState, usage: UsageSummary) -> AbstractionRules {
-        // A trace contains whole rows, and a monitor's state is never renamed.
+        // Use no abstraction if statements are traced, because a trace contains every column of a
+        // row. The same applies if a monitor has seen a name or a UUID, which cannot be renamed
+        // within the monitor's state.
         if !usage.has_projection
             || global.is_tracing()
             || global.learned.knows(Fact::IdentifierInEvent)
@@ -189,7 +206,8 @@ impl StateAbstraction {
         }
     }
 
-    /// Makes sure that the history of a process has a digest, if its identifiers are renamed.
+    /// Computes and caches the `HistoryDigest` of a process's current history. This is needed only
+    /// if process names and generated UUIDs are renamed.
     fn digest_history(&mut self, global: &mut GlobalState, process: usize) {
         let trie = global.config.actors[process].trie;
         let node = global.state.processes[process].node;
@@ -258,7 +276,9 @@ impl StateAbstraction {
         digest
     }
 
-    /// Returns a hash of the role of a process that does not depend on any numbering.
+    /// Returns the *color* of a process, the key by which symmetry reduction sorts identical
+    /// processes. It is a hash of the process's state and of the places in rows at which its name
+    /// occurs, and depends neither on the process's index nor on the actual names and UUIDs.
     pub(super) fn color(&self, global: &GlobalState, view: &AbstractView, process: usize) -> u128 {
         let name = &global.config.actors[process].name;
         let mut digest = if view.has_ended[process] {
@@ -282,8 +302,9 @@ impl StateAbstraction {
         digest.finish128()
     }
 
-    /// Returns a hash of the role of a process's sessions in the server, to break ties of
-    /// [`color`](Self::color).
+    /// Returns a hash of the server's state as seen from a process, with its own sessions
+    /// distinguished from all others. Symmetry reduction uses it to order identical processes that
+    /// have the same [`color`](Self::color).
     pub(super) fn server_color(
         &self,
         global: &mut GlobalState,
@@ -317,7 +338,9 @@ impl StateAbstraction {
             .abstract_fingerprint(&view.view, &renaming, &view.omitted)
     }
 
-    /// Returns the fingerprint of the state under a permutation and its renaming for the server.
+    /// Returns the abstract fingerprint that the state has once its processes and connections are
+    /// renumbered by `permutation`. `renaming` is the same renumbering in the form that the server
+    /// needs.
     pub(super) fn fingerprint(
         &self,
         global: &mut GlobalState,
@@ -375,7 +398,10 @@ impl StateAbstraction {
         digest.finish128()
     }
 
-    /// Numbers the UUIDs: first those that the processes hold, and then those that only rows do.
+    /// Assigns a number to each generated UUID, to be hashed in place of its value. The UUIDs that
+    /// processes have received come first, following the processes in `order`, and then those that
+    /// occur only in rows. States that differ only in the values of their UUIDs thus get the same
+    /// fingerprint.
     fn number_uuids(
         &self,
         global: &GlobalState,
@@ -424,7 +450,9 @@ impl GlobalState {
         self.connection_range(process).filter(is_own)
     }
 
-    /// Returns the budgets that can still be spent.
+    /// Returns the remaining budgets for faults and clock advances, as the fingerprint should
+    /// include them. Once all processes have ended, only preemptions can still be used. The other
+    /// counts are then set to 0, so that states which differ only in them are merged.
     fn remaining_budget(&self) -> Budget {
         if self
             .state
@@ -461,8 +489,8 @@ impl GlobalState {
         })
     }
 
-    /// Returns the enabled detections of a disconnect that nothing can observe, because the session
-    /// holds nothing.
+    /// Returns the enabled `DetectDisconnect` choices whose timing cannot matter, because the
+    /// session has no transaction, lock or timeout, and no monitor observes the event.
     pub(crate) fn unobservable_disconnects(&mut self) -> Vec<Choice> {
         let mut choices = Vec::new();
         if self.state.disconnected > 0 {

@@ -1,8 +1,10 @@
 //! Interned footprints and sleep sets, and the conflict relation between footprints.
 //!
-//! A step accesses server objects, which the engine identifies ([`Footprint`]), and explorer
-//! objects: processes, fault budgets, the session numbering and monitors. Two steps commute if they
-//! conflict on neither kind.
+//! The *footprint* of a step ([`Footprint`]) is the set of objects that it reads and the set that
+//! it writes. These include objects in the server, such as rows and locks, and objects of the
+//! explorer: processes, fault budgets, the numbering of sessions and monitors. Two footprints
+//! conflict if one writes an object that the other reads or writes. Steps whose footprints do not
+//! conflict give the same result in either order.
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -13,7 +15,7 @@ use rustc_hash::FxHashMap;
 use crate::state::graph::PackedChoice;
 use crate::state::visited::{SleepSetId, lock};
 
-/// The id of an interned footprint.
+/// The id of an interned footprint, which is the set of objects that a step reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct FootprintId(u32);
 
@@ -83,12 +85,14 @@ impl FootprintInterner {
     }
 }
 
-/// Interns sleep sets.
+/// Assigns ids to sleep sets. A sleep set contains the choices that need not be explored in a
+/// state, because an equivalent order has been explored already.
 #[derive(Debug)]
 pub(crate) struct SleepSets {
     list: Vec<Rc<[PackedChoice]>>,
     ids: FxHashMap<Rc<[PackedChoice]>, SleepSetId>,
-    /// If several threads must agree on the ids, the list of which `list` is a prefix.
+    /// In a parallel search, the list of sets that all threads share, so that they agree on the
+    /// ids. Apart from the empty set, `list` is this thread's copy of a prefix of it.
     shared: Option<SharedSleepSets>,
 }
 

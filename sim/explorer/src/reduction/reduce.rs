@@ -42,8 +42,9 @@ use crate::state::visited::SleepSetId;
 /// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reductions {
-    /// Explore only one order of independent steps, preempt a statement only where it conflicts
-    /// with another step, and skip a state that was explored with more preemptions left.
+    /// Explore only one order of two steps that do not conflict. Also interrupt a statement midway
+    /// only where it conflicts with another step, and skip a state that has already been explored
+    /// with more such interruptions (preemptions) left.
     pub sleep_sets: bool,
     /// Take a step immediately if no other process or property can observe it.
     pub invisible_steps: bool,
@@ -58,13 +59,15 @@ pub struct Reductions {
     pub relative_times: bool,
     /// Ignore the values of columns that no statement, constraint or property reads.
     pub dead_columns: bool,
-    /// Rename the names of workers and generated UUIDs, as long as they are only stored and tested
-    /// for equality. Applies to the processes of scenario files.
+    /// Merge states that differ only by a consistent renaming of workers' names and generated
+    /// UUIDs, as long as these are only stored and tested for equality. Applies to the processes of
+    /// scenario files.
     pub scalarsets: bool,
-    /// Keep only as much of each timestamp as comparisons with the clock can reveal.
+    /// Merge states whose timestamps differ but give the same results in all comparisons with the
+    /// clock, now and later. For example, it does not matter how long ago a lease has expired.
     pub time_abstraction: bool,
-    /// Detect a disconnect immediately if the session holds nothing, and do not distinguish how a
-    /// process has ended.
+    /// Let the server detect a disconnect immediately if the session has no lock or transaction,
+    /// and merge states that differ only in whether a process has finished or crashed.
     pub ended_processes: bool,
 }
 
@@ -110,7 +113,8 @@ impl Reductions {
         self != self.without_abstraction()
     }
 
-    /// Returns the enabled reductions that preserve the whole contents of the final states.
+    /// Returns these reductions without those that omit data from the fingerprint, such as unread
+    /// columns. A search with the result distinguishes all contents of the final states.
     pub(crate) fn without_abstraction(self) -> Reductions {
         Reductions {
             dead_columns: false,
@@ -150,53 +154,67 @@ pub enum InjectedBug {
     /// No bug.
     #[default]
     Nothing,
-    /// A state that is reached with a smaller sleep set is not re-expanded.
+    /// A known state is not explored again, although this visit may skip fewer choices (has a
+    /// smaller sleep set) than the earlier ones.
     ReExpansion,
-    /// Every explored choice stays asleep, even past dependent steps.
+    /// A choice that has been explored stays in the sleep set, and so is skipped, even after a step
+    /// that conflicts with it.
     Conflicts,
-    /// Monitors are not part of footprints.
+    /// Two steps count as independent although the same monitor observes both.
     Monitors,
-    /// Fault budgets are not part of footprints.
+    /// Two faults count as independent although they count against the same bound.
     Budgets,
     /// Writes do not conflict with reads.
     Reads,
-    /// An invisible step may lead back onto the search stack.
+    /// A step that affects only its own process is taken first even if it returns to a state on the
+    /// current path, so a loop can postpone the other processes forever.
     Cycles,
-    /// A step counts as invisible although it reads objects that others write.
+    /// A step is treated as affecting only its own process, and so is taken immediately, although
+    /// it reads objects that other processes write.
     PrivateReads,
-    /// An invisible step is taken immediately although a fault could precede it.
+    /// A step that affects only its own process is taken immediately, although a fault could
+    /// precede it.
     FaultsFirst,
-    /// The last step of a process may be invisible although a clock advance could precede it.
+    /// The last step of a process is taken immediately if it affects only that process, although a
+    /// clock advance could precede it.
     LastSteps,
     /// Workers are permuted although their identities are observable.
     Names,
-    /// Sleep sets are not permuted along with their state.
+    /// When symmetry reduction renumbers the processes of a state, it does not renumber the choices
+    /// in that state's sleep set.
     UnpermutedSleepSets,
     /// Row order is ignored even if it is observed.
     RowOrder,
-    /// DPOR does not backtrack to the choices that a step disables.
+    /// The stateless search (DPOR) does not try the choices that a step disables before that step.
     DisabledSteps,
-    /// DPOR does not backtrack to other processes' choices when a step ends the execution.
+    /// If a step ends the execution with a violation, the stateless search (DPOR) does not try the
+    /// choices of other processes before that step.
     EarlyEnd,
-    /// DPOR treats the end of a process as independent of the deadlines that others create.
+    /// The stateless search (DPOR) treats the end of a process as independent of another process's
+    /// step that creates a deadline, although the clock can advance to that deadline only while
+    /// some process is running.
     Deadlines,
-    /// DPOR tries only one order of a server event in one session and its process's step in
-    /// another.
+    /// If a process has several sessions, the stateless search (DPOR) tries only one order of a
+    /// server event in one session and a step of that process in another.
     Sessions,
     /// A memoized statement result is reused in every server state.
     ServerState,
-    /// Times are relative even if absolute time is observed.
+    /// The fingerprint stores times relative to the clock even if a statement observes the absolute
+    /// time.
     Clock,
-    /// Distant deadlines are merged although the clock can still advance.
+    /// States that differ only in future timestamps are merged, although the clock can still
+    /// advance to those times.
     Horizon,
-    /// Distant deadlines are merged although the end of a sleep can advance the clock.
+    /// States that differ only in future timestamps are merged, although the end of a sleep can
+    /// advance the clock to those times.
     Sleeps,
     /// All generated UUIDs are renamed to the same value.
     Uuids,
 }
 
 impl InjectedBug {
-    /// Returns the abstraction of absolute time to use with relative times.
+    /// Returns when the server omits the absolute time from its fingerprint under the
+    /// `relative_times` reduction: until a statement observes it, or, with the bug `Clock`, always.
     pub(crate) fn clock_abstraction(self) -> Abstraction {
         match self {
             InjectedBug::Clock => Abstraction::AlwaysUnsound,
@@ -205,14 +223,16 @@ impl InjectedBug {
     }
 }
 
-/// A sleep set entry: an already explored choice and its footprint.
+/// An entry of a sleep set: a choice that has been explored in an earlier state, with the objects
+/// that it reads and writes. The choice is skipped until a step conflicts with that footprint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepEntry {
     pub(crate) choice: PackedChoice,
     pub(crate) footprint: FootprintId,
 }
 
-/// A [`SleepEntry`] that can be sent to another thread. A missing footprint conflicts with all others.
+/// A [`SleepEntry`] that can be sent to another thread, because it contains the footprint itself
+/// instead of a thread-local id. `None` is a footprint that conflicts with every other.
 pub(crate) type PortableSleepEntry = (PackedChoice, Option<Footprint>);
 
 /// Signals that an assumption of the search proved wrong, so that it must restart with the new
@@ -230,19 +250,23 @@ pub(crate) struct Reducer {
     sets: SleepSets,
     /// The sleep sets of the states on the stack, concatenated.
     pub(crate) sleep_stack: Vec<SleepEntry>,
-    /// Steps that were invisible when last taken. They are tried first.
+    /// The steps that affected only their own process (were *invisible*) when they were last taken.
+    /// They are tried first, because the other processes can then be postponed.
     invisible: FxHashSet<RequestSite>,
-    /// For each footprint, whether its writes have been added to `written`.
+    /// For each `FootprintId`, whether the objects that it writes have been added to `written`.
     writes_recorded: Vec<bool>,
     /// The objects that some step writes, in this or an earlier attempt of the search.
     written: FxHashSet<u64>,
-    /// The objects read by steps that were treated as invisible. No step may ever write them.
+    /// The objects read by steps that were treated as invisible to other processes. That treatment
+    /// is valid only if no step ever writes these objects, so such a write restarts the search.
     assumed_read_only: FxHashSet<u64>,
     set: Vec<PackedChoice>,
     symmetry: Symmetry,
     abstraction: Option<StateAbstraction>,
-    /// Whether unobservable disconnects are detected at once although there is no abstraction, as in a search
-    /// of external programs. A pool that closes ten connections would otherwise multiply the states by 1024.
+    /// Whether the server detects a disconnect immediately if nothing can observe when it does.
+    /// `abstraction` normally decides that, so this flag is for searches without one, such as those
+    /// of external programs. A pool that closes ten connections would otherwise multiply the number
+    /// of states by 1,024.
     pub(crate) merges_disconnects: bool,
     /// A seed for shuffling the choices of each state, used by tests.
     pub(crate) shuffle_seed: Option<u64>,
@@ -282,7 +306,9 @@ impl Reducer {
         self.symmetry.restart();
     }
 
-    /// Checks the assumptions of the fingerprint against what the search has observed since.
+    /// Checks that the steps so far have not observed anything that fingerprints omit, such as the
+    /// identity of a process. If they have, turns off or refines the affected reduction and returns
+    /// `Restart`.
     #[inline]
     pub(crate) fn check_assumptions(&mut self, global: &GlobalState) -> Result<(), Restart> {
         let abstraction = self.abstraction.as_mut();
@@ -306,7 +332,9 @@ impl Reducer {
         if has_changed { Err(Restart) } else { Ok(()) }
     }
 
-    /// Returns the canonical fingerprint of the current state, apart from its preemption budget.
+    /// Returns the hash under which the search stores the current state. States that the enabled
+    /// reductions consider equivalent get the same hash. The number of preemptions left is not
+    /// included, because the search accounts for it separately.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> Result<u128, Restart> {
         self.check_assumptions(global)?;
         let preemptions = global.state.budget.preemptions;
@@ -329,8 +357,10 @@ impl Reducer {
         }
     }
 
-    /// Extends the step that was just taken with the steps that nothing can observe, and returns
-    /// them. The sleep set that starts at index `asleep` is left alone.
+    /// Applies further steps that no other process or property can observe, directly after the step
+    /// that was just taken, and returns them. The states in between then need not be stored. These
+    /// steps are detections of disconnects, and the next statement of the same process. A
+    /// disconnect is not applied if it is in the current sleep set, `sleep_stack[asleep..]`.
     #[inline]
     pub(crate) fn take_merged_steps(
         &mut self,
@@ -346,7 +376,8 @@ impl Reducer {
         Ok(steps)
     }
 
-    /// Returns the next step of the process that has just acted, if it was invisible before.
+    /// Returns the next step of the process that has just acted, if that is its only possible step
+    /// and affected no other process when it was last taken.
     fn invisible_successor(&self, global: &GlobalState) -> Option<Choice> {
         let id = global.effects.process?;
         let process = usize::from(id);
@@ -359,27 +390,32 @@ impl Reducer {
         applies.then_some(choice)
     }
 
-    /// Returns whether a step was invisible when it was last taken after the same history.
+    /// Returns whether a step affected only its own process when it was last taken with that
+    /// process in the same state.
     fn was_invisible(&self, global: &GlobalState, choice: Choice) -> bool {
         global
             .request_site(choice)
             .is_some_and(|site| self.invisible.contains(&site))
     }
 
-    /// Takes a step, and keeps it if it is invisible. The state before it then needs no fingerprint
-    /// (statement merging; Holzmann, "The engineering of a model checker", 1999).
+    /// Applies a step, and returns whether it was invisible to other processes and to properties.
+    /// If it was not, the step is undone. If it was, it becomes part of the previous step, so the
+    /// state in between needs no fingerprint (statement merging; Holzmann, "The engineering of a
+    /// model checker", 1999).
     fn try_merging(&mut self, global: &mut GlobalState, choice: Choice) -> Result<bool, PathAbort> {
         let mark = global.mark();
         let counts = global.counters;
         let effects = std::mem::take(&mut global.effects);
         let applied = global.apply(choice);
         global.take_footprint_into(&mut self.last);
-        // A violation recurs when the step is taken on its own, but an error may not.
+        // A step that causes a violation can be undone here, because the search finds the violation
+        // again when it takes that step normally. An error, such as a limit, may not recur.
         if let Err(abort @ PathAbort::Error(_)) = applied {
             return Err(abort);
         }
         let footprint = self.footprints.intern(&self.last);
-        // The process must still be able to crash, which stands in for a crash before the step.
+        // Merging removes the chance to crash just before the step. A crash just after it is
+        // equivalent, but requires that the process is still running.
         let is_running = |process: usize| global.state.processes[process].phase == Phase::Running;
         let is_merged = applied.is_ok()
             && global.process_of(choice).is_some_and(is_running)
@@ -392,7 +428,8 @@ impl Reducer {
         Ok(is_merged)
     }
 
-    /// Detects the disconnects that nothing can observe, and returns them.
+    /// Applies the enabled `DetectDisconnect` choices whose timing nothing can observe, and returns
+    /// them. Those in the current sleep set, `sleep_stack[asleep..]`, are skipped.
     #[inline]
     fn detect_disconnects(
         &self,
@@ -420,20 +457,24 @@ impl Reducer {
         (self.symmetry.permutes() && applies).then(|| self.symmetry.permutation())
     }
 
-    /// Maps a choice to the canonical numbering of the current state.
+    /// Renumbers the process and session of a choice in the way that symmetry reduction has
+    /// renumbered the current state.
     fn canonicalize(&self, choice: PackedChoice) -> PackedChoice {
         self.permutation()
             .map_or(choice, |by| by.apply(choice.into()).into())
     }
 
-    /// Maps a canonical choice back to the actual numbering.
+    /// The inverse of `canonicalize`: converts a choice from the numbering of symmetry reduction to
+    /// the actual process and session numbers.
     fn decanonicalize(&self, choice: PackedChoice) -> Choice {
         let choice = choice.into();
         self.permutation()
             .map_or(choice, |by| by.apply_inverse(choice))
     }
 
-    /// Records the footprint of the choice that was just applied.
+    /// Interns the footprint (the objects read and written) of the choice that was just applied,
+    /// and returns its id. Returns `Restart` if the choice has written an object that the search
+    /// has assumed to be read-only.
     pub(crate) fn record_footprint(
         &mut self,
         global: &mut GlobalState,
@@ -471,15 +512,18 @@ impl Reducer {
                 return Err(Restart);
             }
         }
-        // The times to which the clock may advance depend on all stored data, and the enabled
-        // preemptions on the steps of all processes.
+        // Advances and preemptions conflict with every step. The times to which the clock may
+        // advance depend on all stored data, and the enabled preemptions depend on the steps of all
+        // processes.
         Ok(match choice {
             Choice::Advance(_) | Choice::Preempt(..) => FootprintId::EVERYTHING,
             _ => id,
         })
     }
 
-    /// Returns whether the step that was just taken is invisible.
+    /// Returns whether the step that was just taken is *invisible*: it writes only the state of its
+    /// own process, and reads only objects that no step ever writes. The search then need not try
+    /// the other processes' steps before it.
     pub(crate) fn is_invisible(
         &mut self,
         global: &GlobalState,
@@ -521,8 +565,9 @@ impl Reducer {
         if ends && budget.clock > 0 && self.injected_bug != InjectedBug::LastSteps {
             return false;
         }
-        // A program that has not started may start late without a delay of its own. Its first step
-        // gives that up, even if it only sets up a session.
+        // A program that has taken no step can start late during another program's pause, without
+        // using up a delay. Its first step removes that possibility, so it is not invisible even if
+        // it only sets up a session.
         let is_first = global.config.actors[process].is_external
             && node == global.config.initial_nodes[process];
         if is_first && budget.delays > 0 {
@@ -546,12 +591,15 @@ impl Reducer {
         private
     }
 
-    /// Returns whether a step that leads back onto the search stack may count as invisible.
+    /// Returns whether a step that returns to a state on the current path may be taken first as an
+    /// invisible step. That is unsound, because a loop could postpone the other processes forever,
+    /// so only an injected bug allows it.
     pub(crate) fn may_close_cycles(&self) -> bool {
         self.injected_bug == InjectedBug::Cycles
     }
 
-    /// Sorts previously invisible steps to the front.
+    /// Moves the steps that affected only their own process when they were last taken to the front
+    /// of `choices`. If one of them does so again, the other processes can be postponed.
     pub(crate) fn order_choices(&self, global: &mut GlobalState, choices: &mut [Choice]) {
         if let Some(salt) = self.shuffle_seed {
             let state = global.fingerprint() as u64;
@@ -565,8 +613,10 @@ impl Reducer {
         choices.sort_by_key(|choice| !self.was_invisible(global, *choice));
     }
 
-    /// Computes the sleep set after a step: the entries from index `from` on that are independent
-    /// of it. Appends them to the stack and returns the interned set.
+    /// Computes the sleep set of the state after a step, that is, the choices that need not be
+    /// explored there. These are the entries of the current sleep set, `sleep_stack[from..]`, that
+    /// do not conflict with the step's footprint. Appends them to the stack and returns the
+    /// interned set.
     pub(crate) fn next_sleep_set(&mut self, from: usize, footprint_id: FootprintId) -> SleepSetId {
         if !self.enabled.sleep_sets {
             return SleepSetId::EMPTY;
@@ -590,9 +640,12 @@ impl Reducer {
         self.sets.intern(&self.set)
     }
 
-    /// Handles a state that was expanded with the sleep set `before` and is now reached with `now`.
-    /// If any choices have woken up, returns them with the intersection of both sets, and trims the
-    /// entries from index `from` on to that intersection.
+    /// Handles another visit of a known state. `before` is the set of choices that the earlier
+    /// visits have skipped, and `now` the set that this visit may skip (their sleep sets).
+    ///
+    /// If some choices are in `before` but not in `now`, returns them, because they must be
+    /// explored now, together with the intersection of both sets. The current sleep set,
+    /// `sleep_stack[from..]`, is then reduced to that intersection.
     pub(crate) fn wake(
         &mut self,
         before: SleepSetId,
@@ -624,8 +677,9 @@ impl Reducer {
         Some((awake, self.sets.intern(&both)))
     }
 
-    /// Returns whether a visit with the sleep set `before` has explored every choice that one with
-    /// `now` would.
+    /// Returns whether the sleep set `before` is a subset of `now`. A sleep set contains the
+    /// choices that a visit of a state skips, so a visit with `before` has then explored every
+    /// choice that a visit with `now` would.
     pub(crate) fn covers(&mut self, before: SleepSetId, now: SleepSetId) -> bool {
         if before == SleepSetId::EMPTY || before == now {
             return true;
@@ -637,13 +691,15 @@ impl Reducer {
             .all(|choice| now.binary_search(choice).is_ok())
     }
 
-    /// Returns whether `choice` is in the sleep set that starts at index `from`.
+    /// Returns whether `choice` is in the sleep set `sleep_stack[from..]`, and so need not be
+    /// explored in the current state.
     pub(crate) fn is_asleep(&self, from: usize, choice: Choice) -> bool {
         let packed = PackedChoice::from(choice);
         self.sleep_stack[from..].iter().any(|s| s.choice == packed)
     }
 
-    /// Makes the ids of sleep sets valid on all threads that use `shared`. Must be called first.
+    /// Makes this thread assign the same ids to sleep sets as all other threads that use `shared`.
+    /// Must be called before any sleep set is interned.
     pub(crate) fn share_sleep_sets(&mut self, shared: SharedSleepSets) {
         self.sets = SleepSets::new(Some(shared));
     }

@@ -21,7 +21,10 @@ use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
 use crate::state::learned::Fact;
 
-/// The classes of identical processes, and the canonical permutation of the current state.
+/// The state of symmetry reduction: the classes of identical processes, and the *canonical*
+/// permutation of the current state. That permutation sorts the processes of each class by their
+/// own states, so that global states which differ only in the numbering of these processes become
+/// equal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Symmetry {
     /// The processes of each class, in ascending order. Singleton classes are omitted.
@@ -30,7 +33,8 @@ pub(crate) struct Symmetry {
     keys: Vec<SortKey>,
     /// The permutation being computed.
     permutation: Permutation,
-    /// All permutations used so far, each with its renaming for the server.
+    /// All permutations used so far. Each comes with the same renumbering in the form that the
+    /// server needs, as new session ids and process names.
     permutations: Vec<(Permutation, Renaming)>,
     ids: FxHashMap<Permutation, u32>,
     /// The index in `permutations` for the most recent state.
@@ -39,8 +43,9 @@ pub(crate) struct Symmetry {
     single_renamings: SingleSessionRenamings,
 }
 
-/// A color (a hash of a process's own state) and a process index, packed into a word that sorts by
-/// color. Collisions of the truncated color only cost extra states.
+/// The key by which identical processes are sorted. The upper 56 bits are part of the process's
+/// *color*, a hash of its own state, and the lowest 8 bits are its index. A collision of colors can
+/// leave equivalent states unmerged, but never loses a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey(u64);
 
@@ -58,8 +63,9 @@ impl SortKey {
     }
 }
 
-/// Maps recently seen fingerprints to their canonical fingerprints. Most steps lead to a state that
-/// was already reached by another path. The cache is direct-mapped to limit its memory use.
+/// Maps the fingerprints of recent states to their canonical fingerprints, which they have after
+/// identical processes are sorted. Most steps lead to a state that was already reached by another
+/// path, so this saves most of the sorting. The cache is direct-mapped to limit its memory use.
 #[derive(Clone, Debug, Default)]
 struct CanonicalCache {
     slots: Vec<(u128, u128, u32)>,
@@ -92,7 +98,9 @@ impl CanonicalCache {
     }
 }
 
-/// Cached renamings that map one session to 1 and all others to 0.
+/// Cached renamings of session ids that map one session to 1 and all others to 0. Hashing the
+/// server's state of a session under such a renaming gives a value that does not depend on any
+/// session's actual id.
 #[derive(Clone, Debug, Default)]
 struct SingleSessionRenamings {
     /// Indexed by session, with the process that owned the session at the time.
@@ -200,7 +208,9 @@ fn map_ids(
 }
 
 impl Symmetry {
-    /// Returns the declared symmetry, whether or not identities are observable.
+    /// Groups the processes into classes of identical ones: the instances of one `ProcessSpec` that
+    /// agree in whether they may crash. This does not check whether anything can distinguish the
+    /// instances, such as a statement that reads a session id.
     pub(crate) fn declared(global: &GlobalState) -> Symmetry {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); 2 * global.tries.len()];
         for (process, actor) in global.config.actors.iter().enumerate() {
@@ -229,7 +239,8 @@ impl Symmetry {
         self.permutation.make_identity();
     }
 
-    /// Returns the canonical permutation of the most recent state.
+    /// Returns the permutation that sorted the identical processes of the state whose fingerprint
+    /// was computed last.
     pub(crate) fn permutation(&self) -> &Permutation {
         match self.permutations.get(self.current as usize) {
             Some((permutation, _)) => permutation,
@@ -242,12 +253,14 @@ impl Symmetry {
         self.cache = CanonicalCache::default();
     }
 
-    /// Returns the canonical fingerprint of the current state.
+    /// Returns the fingerprint that the current state has after its identical processes are sorted.
+    /// States that differ only by a permutation of those processes thus usually get the same value.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> u128 {
         self.cached(global, Symmetry::canonicalize)
     }
 
-    /// Returns the canonical abstract fingerprint of the current state.
+    /// Like `fingerprint`, but also omits the details that `abstraction` has found to be
+    /// unobservable, such as columns that nothing reads.
     pub(crate) fn abstract_fingerprint(
         &mut self,
         global: &mut GlobalState,
@@ -283,8 +296,10 @@ impl Symmetry {
         canonical
     }
 
-    /// Selects the permutation that sorts each class by `color`. For processes with equal colors,
-    /// `color` is called again with its flag set, and should then consult the server.
+    /// Selects the permutation that sorts each class of identical processes by `color`, a hash of a
+    /// process's state. If several processes have the same value, `color` is called again for them
+    /// with its Boolean argument set, and should then hash the server's state of their sessions to
+    /// break the tie.
     #[inline]
     fn sort_processes(
         &mut self,
@@ -412,14 +427,17 @@ impl GlobalState {
             && self.has_symmetric_observers()
     }
 
-    /// Returns whether processes can be told apart only by their names and their UUIDs.
+    /// Returns whether nothing so far has distinguished identical processes, except by their names
+    /// and by the UUIDs that they have generated. Symmetry reduction is then sound if it renames
+    /// those values too.
     pub(crate) fn is_symmetric_up_to_identifiers(&self) -> bool {
         !self.db.usage_summary().exposes_sessions && self.has_symmetric_observers()
     }
 
     fn has_symmetric_observers(&self) -> bool {
         !self.learned.knows(Fact::IdentityObserved)
-            // Transaction histories are keyed by process.
+            // The transaction histories that tracing records contain process and session numbers,
+            // and are not renumbered.
             && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
     }
@@ -501,7 +519,9 @@ impl GlobalState {
             .map_or(0, |server| server.session_color(session, single))
     }
 
-    /// Returns a renaming that maps one session to 1 and all others to 0.
+    /// Returns a renaming that maps the session id `server` to 1 and all others to 0, and erases
+    /// the name of `process`. Hashes under this renaming are comparable between identical
+    /// processes.
     fn single_session_renaming(&self, process: usize, server: SessionId, number: u32) -> Renaming {
         let mut renaming = Renaming {
             number,
@@ -528,7 +548,8 @@ impl GlobalState {
         }
     }
 
-    /// Adds renamings from the client names of a process to those of another.
+    /// Adds replacements to `renaming` that turn the name of `process` into `new`, including in the
+    /// names of its further sessions. For example, `worker-1/2` becomes `worker-2/2`.
     pub(super) fn rename_clients(
         &self,
         process: usize,

@@ -24,9 +24,11 @@ pub(crate) enum Completion {
     Done,
     /// It finished with an error.
     Failed(String),
-    /// The source text that it interprets has an error at this byte range.
+    /// The process interprets source text, such as the expressions of a scenario file, and has
+    /// found an error in it. The fields are the message and the byte range in that text.
     Text(String, Range<usize>),
-    /// The step function must be called again with this local state.
+    /// The round has ended, and the step function must be called again with the local state that
+    /// has this id.
     Again(u32),
     /// It panicked.
     Panicked(String),
@@ -36,11 +38,12 @@ pub(crate) enum Completion {
     TaskDeadlock,
 }
 
-/// The future of one round.
+/// The future of one round, which is one call of a process's function.
 pub(crate) type Round = Pin<Box<dyn Future<Output = Completion>>>;
 
-/// Starts a round of a process, given the host, the harness's sessions and the id of the local
-/// state.
+/// A function that starts a round (one call of a process's function). Its arguments are the host,
+/// the sessions that the explorer has opened for the process, and the id of the local state that
+/// the previous round has returned.
 pub(crate) type Start = dyn Fn(SimHost, Vec<SimSession>, u32) -> Round;
 
 /// The code that a process runs.
@@ -86,24 +89,27 @@ pub(crate) struct PollResult {
     pub(crate) pending: Vec<PendingHostRequest>,
     /// The sessions that the process closed during this poll.
     pub(crate) closed: Vec<u16>,
-    /// The total number of sessions opened in this round, including those of the harness.
+    /// The total number of sessions opened in this round, including those that the explorer opened
+    /// before the round began.
     pub(crate) sessions: u16,
-    /// For each session that the harness opened, the session that currently fills its slot.
+    /// For each of the sessions that the process was started with, the number of the session that
+    /// the next round gets in its place. The two differ after `SimHost::keep`.
     pub(crate) session_slots: Vec<u16>,
     /// The events that the process emitted during this poll.
     pub(crate) emitted: Vec<EmittedEvent>,
-    /// The inputs that the process read during this poll.
+    /// Whether the process read its clock or its identity during this poll.
     pub(crate) observed: Observed,
     /// The number of microseconds by which the process advanced the clock during this poll.
     pub(crate) ticks: u32,
     pub(crate) origins: mailbox::Origins,
     /// The output of an external program during this poll.
     pub(crate) output: String,
-    /// The answers of an external program during this poll.
+    /// The HTTP responses that an external program gave during this poll, or its exit status.
     pub(crate) answers: Vec<rowlock_oracle::Answer>,
     /// Why the process has failed during this poll, if it has done so without ending.
     pub(crate) failure: Option<String>,
-    /// Whether an external program does something new.
+    /// Whether the current step of an external program only repeats an earlier one, as another
+    /// iteration of a polling loop does.
     pub(crate) is_repeating: bool,
     /// How the process ended, if it has.
     pub(crate) finish: Option<Completion>,
@@ -228,7 +234,8 @@ impl RunningProcess {
         first(self);
         self.poll_until_blocked();
         self.mailbox = mailbox::install(None);
-        // The code under test can be slow. An interrupt is sticky, so the search sees it.
+        // Check the limits now, because the code under test can be slow. The result can be ignored:
+        // an interrupt stays pending until the search handles it.
         let _ = interrupt::poll_now();
         self.poll_result()
     }
@@ -370,8 +377,10 @@ impl RunningProcess {
         None
     }
 
-    /// Handles the end of a round. If tasks, requests or extra sessions remain, the local state
-    /// does not fully describe the process, so the next round continues the current history.
+    /// Handles the end of a round (one call of the step function). Normally the next round starts
+    /// from the returned local state alone, as a new root of the trie. If tasks, requests or extra
+    /// sessions remain, that state does not fully describe the process, so the next round starts
+    /// here instead, as part of the current history.
     fn finish_round(&mut self, finish: Completion) {
         self.sync_tasks();
         let quiet = self.others.iter().all(Option::is_none)

@@ -27,9 +27,11 @@ use super::rewriting::Link;
 pub struct SimSession {
     pub(super) dialect: Dialect,
     pub(super) local: u16,
-    /// Whether the harness owns the session, in which case dropping the handle does not close it.
+    /// Whether the explorer keeps the session open for the process's next round. Dropping the
+    /// handle then does not close it.
     pub(super) harness_owned: bool,
-    /// Set while a fix is tried.
+    /// The state for rewriting this session's statements. It is set only while Rowlock tests a
+    /// suggested fix, such as adding `FOR UPDATE` to a query.
     pub(super) link: Option<Box<Link>>,
 }
 
@@ -76,8 +78,10 @@ impl Future for RequestFuture {
         if let Some(request) = self.request.take() {
             self.id =
                 mailbox::with(|mailbox| mailbox.submit(request, self.caller, cx.waker().clone()));
-            // A destructor of a discarded process may poll once to send a last statement, which
-            // never runs. Any other use outside a process panics at the second poll.
+            // No process is being polled. That happens when the explorer drops a process, and one
+            // of its destructors polls once to send a last statement, which then never runs.
+            // Request another poll, so that any other use outside a process panics instead of
+            // hanging.
             if self.id.is_none() {
                 cx.waker().wake_by_ref();
             }
@@ -203,8 +207,8 @@ impl Session for SimSession {
 }
 
 impl SimHost {
-    /// Replaces the harness's session at index `slot` with `session`, which is then passed to the
-    /// next round of the step function.
+    /// Replaces the session at index `slot` of `Worker::sessions` with `session`, for example after
+    /// a reconnect. The next call of the step function receives `session` at that index.
     pub fn keep(&self, slot: usize, mut session: SimSession) {
         session.harness_owned = true;
         mailbox::with_current(|mailbox| mailbox.session_slots[slot] = session.local);
@@ -212,13 +216,14 @@ impl SimHost {
 }
 
 impl SimSession {
-    /// Returns whether the harness keeps the session open and passes it to the next round.
+    /// Returns whether the explorer keeps the session open when this handle is dropped, and passes
+    /// it to the next call of the step function.
     pub fn is_harness_owned(&self) -> bool {
         self.harness_owned
     }
 }
 
-/// The operations of a process that stands for an external program. See
+/// The operations of a process that replays the recorded behavior of an external program. See
 /// [`ProcessSpec::external`](crate::ProcessSpec::external).
 #[doc(hidden)]
 impl SimSession {
@@ -267,25 +272,31 @@ impl SimHost {
         })
     }
 
-    /// Returns the time on the grid without telling the explorer. If the result makes any difference
-    /// to the process, it must call [`observe_coarse_time`](Self::observe_coarse_time) as well.
+    /// Returns the time in microseconds since 1970, rounded down to the 10 ms resolution of
+    /// external programs' clocks, without recording that the process has read it. If the result
+    /// affects what the process does, it must also call
+    /// [`observe_coarse_time`](Self::observe_coarse_time). Otherwise the explorer would reuse that
+    /// behavior at other times.
     pub fn peek_coarse_time(&self) -> i64 {
         mailbox::with_current(|mailbox| coarse_time(mailbox.now_micros))
     }
 
-    /// Tells the explorer that the process depends on the time on the grid.
+    /// Records that the current step of the process depends on the time that `peek_coarse_time`
+    /// returns. The explorer then reuses the result of this step only at the same rounded time.
     pub fn observe_coarse_time(&self) {
         mailbox::with_current(|mailbox| mailbox.observed.coarse_clock = true);
     }
 
-    /// Waits until a timer is due, and all statements of the program are blocked or it is paused.
-    /// Returns whether the timer has overtaken a slow reply.
+    /// Waits until a timer of an external program fires. That requires that the timer is due, and
+    /// that either the program has no statement that could complete, or the explorer has paused it.
+    /// Returns `true` in the second case, in which the timer acts as a timeout for a slow reply.
     pub async fn wake(&self, wake: Wake) -> bool {
         let response = RequestFuture::new(HostRequest::Wake(wake)).await;
         matches!(response, HostResponse::Performed)
     }
 
-    /// Declares that the program takes the step with this number in its recording.
+    /// Records the number that the current step has in the recording of an external program, so
+    /// that a report can refer back to that step.
     pub fn note_recorded_step(&self, step: usize) {
         mailbox::with_current(|mailbox| mailbox.origins.step = Some(step));
     }
@@ -305,12 +316,13 @@ impl SimHost {
         RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
     }
 
-    /// Asks the live mode to start this instance again once it has ended.
+    /// Asks the scheduler of the live mode to restart this process after it has exited.
     pub fn request_restart(&self) {
         self.emit(super::RESTART_EVENT, &[]);
     }
 
-    /// Waits until the live mode wants the job with this number to be added, and tells the monitors.
+    /// Waits until the scheduler of the live mode decides to add the job with this number, and then
+    /// emits an event about that job for the monitors.
     pub async fn await_job(&self, job: u32) {
         self.perform_one(ENQUEUE, &[ClientAction::Enqueue(job)])
             .await;
@@ -322,8 +334,9 @@ impl SimHost {
         mailbox::with_current(|mailbox| mailbox.answers.push(answer));
     }
 
-    /// Records that the last [answer](Self::answer) is a failure after which the program goes on, as
-    /// a server does after status 500. It violates `failed` as an unsuccessful exit would.
+    /// Records that the last [answer](Self::answer) is a failure that does not end the program,
+    /// such as an HTTP response with status 500. Like an unsuccessful exit, it violates the
+    /// built-in property `failed`.
     pub fn fail(&self, reason: String) {
         mailbox::with_current(|mailbox| {
             mailbox.failure.get_or_insert(reason);
@@ -454,7 +467,8 @@ impl Host for SimHost {
     }
 
     async fn perform_one(&self, step: &str, actions: &[ClientAction]) -> Option<usize> {
-        // All actions are pending at once, so the explorer tries each. The others are withdrawn.
+        // Make all actions pending at once, so that the explorer tries each of them in a different
+        // run. Once one has been performed, dropping `requests` withdraws the others.
         let request =
             |action: &ClientAction| RequestFuture::new(HostRequest::Local(action.clone()));
         let mut requests: Vec<RequestFuture> = actions.iter().map(request).collect();

@@ -24,16 +24,18 @@ pub struct RequestOrigin {
     pub session: usize,
 }
 
-/// Where an external program is in its recording.
+/// The position of an external program in the recording of its behavior. Reports use it to look up
+/// details of a step, such as the call stack of a statement.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origins {
     /// The origin of the latest request on each session.
     pub(crate) requests: Vec<(u16, RequestOrigin)>,
-    /// The latest step that it has taken.
+    /// The number of the latest recorded step that the program has taken.
     pub(crate) step: Option<usize>,
 }
 
-/// Origins serve only to display a run, so they take no part in the check for determinism.
+/// All values are equal. The explorer detects nondeterminism by comparing the results of two polls,
+/// and must ignore this data, which is used only in reports.
 impl PartialEq for Origins {
     fn eq(&self, _: &Origins) -> bool {
         true
@@ -42,11 +44,13 @@ impl PartialEq for Origins {
 
 impl Eq for Origins {}
 
-/// The call of a session's method that made a request, if one did.
+/// The source location of the call, such as `Session::execute`, that made a request, if it is
+/// known.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Caller(pub(crate) Option<&'static Location<'static>>);
 
-/// Like [`Origins`], it takes no part in the check for determinism.
+/// All values are equal. As with [`Origins`], the check for nondeterminism must ignore this data,
+/// which is used only in reports.
 impl PartialEq for Caller {
     fn eq(&self, _: &Caller) -> bool {
         true
@@ -67,7 +71,8 @@ pub(crate) enum HostRequest {
     Batch(u16, Arc<str>),
     /// Sends a wire protocol request on a session of the process.
     Client(u16, Arc<ClientRequest>),
-    /// Waits for notifications on an idle session of an external program, without occupying it.
+    /// Waits for notifications on an idle session of an external program. The session remains
+    /// available for statements during the wait.
     Notified(u16),
     /// Opens a new session.
     Connect,
@@ -75,9 +80,11 @@ pub(crate) enum HostRequest {
     Sleep(Sleep),
     /// Waits for the timer of an external program.
     Wake(Wake),
-    /// Performs an action that uses no session.
+    /// Performs an action that needs no database session, such as sending a signal or reporting an
+    /// event.
     Local(ClientAction),
-    /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
+    /// Takes the oldest PostgreSQL notification (`NOTIFY`) on a session of the process. If there is
+    /// none and `waits` is set, blocks until one arrives.
     Receive { session: u16, waits: bool },
 }
 
@@ -85,7 +92,9 @@ pub(crate) enum HostRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sleep {
     pub(crate) micros: i64,
-    /// Whether it ends only if other work is slow: a timeout or a background sleep.
+    /// Whether this is the timer of `Host::timeout` or `Host::background_sleep` instead of an
+    /// ordinary sleep. Such a timer normally fires only if other work is slow, so the search needs
+    /// `Bounds::clock` to fire it while anything else can run.
     pub(crate) is_timeout: bool,
     /// The call in the code under test. It identifies a sleep across the iterations of a loop.
     pub(crate) caller: &'static Location<'static>,
@@ -94,13 +103,19 @@ pub(crate) struct Sleep {
 /// The next timer of an external program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Wake {
-    /// The time on the grid at which it is due, in microseconds since 1970.
+    /// The time at which the timer is due, in microseconds since 1970, at the 10 ms resolution of
+    /// programs' clocks.
     pub due: i64,
-    /// Identifies the kind of step after which the program waits. See [`TimeUse::timeouts`](crate::TimeUse::timeouts).
+    /// A hash of what the program did before it began to wait, such as the statement that it sent,
+    /// without the values. If [`TimeUse::timeouts`](crate::TimeUse::timeouts) contains it, the
+    /// timer is a timeout that the program handles, and may fire before the reply arrives.
     pub wait: u64,
-    /// Whether the program will at most close connections then, so that a slow reply can stay away.
+    /// Whether the program does nothing when the timer fires, except perhaps to close connections.
+    /// If the explorer is delaying a reply to the program, it then keeps doing so after this timer.
     pub is_silent: bool,
-    /// Whether the program has woken up so often that the pause of another one need not wait for it.
+    /// Whether the clock may pass this timer without stopping while some process is paused. This is
+    /// set once the program has woken up many times. A program that polls while it waits for the
+    /// paused process would otherwise appear never to exit.
     pub may_be_late: bool,
 }
 
@@ -189,7 +204,8 @@ pub(crate) enum HostResponse {
     Connected(Result<(), DbError>),
     /// The response to [`HostRequest::Sleep`] and [`HostRequest::Wake`].
     Slept,
-    /// The response to [`HostRequest::Local`].
+    /// The response to [`HostRequest::Local`], and to a [`HostRequest::Wake`] whose timer fires
+    /// while another request of the program could have completed.
     Performed,
     /// The response to a request whose future was dropped. Only its completion is observable.
     Discarded,
@@ -226,9 +242,10 @@ pub(crate) struct EmittedEvent {
 pub(crate) struct Observed {
     /// The host's clock.
     pub(crate) clock: bool,
-    /// That clock, rounded to the grid of external programs.
+    /// The host's clock, rounded down to the 10 ms resolution that external programs get.
     pub(crate) coarse_clock: bool,
-    /// Its name, or a random number.
+    /// The process's name or a random number, both of which differ between otherwise identical
+    /// processes.
     pub(crate) identity: bool,
 }
 
@@ -270,8 +287,8 @@ pub(crate) struct Mailbox {
     pub(super) slots: Vec<Slot>,
     pub(super) next_request_id: u32,
     pub(super) queues: Vec<SessionQueue>,
-    /// For each session that the harness opened, the index of the session that currently fills its
-    /// slot.
+    /// For each of the sessions that the process was started with, the index of the session that
+    /// the next round gets in its place. The two differ after `SimHost::keep`.
     pub(super) session_slots: Vec<u16>,
     pub(super) closed: Vec<u16>,
     pub(super) emitted: Vec<EmittedEvent>,
@@ -405,7 +422,8 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether no request is outstanding and only the harness's sessions are open.
+    /// Returns whether no request is outstanding, and the only open sessions are those that are
+    /// passed to the next round.
     pub(super) fn is_quiet(&self) -> bool {
         let is_retained = |at: usize| self.session_slots.contains(&(at as u16));
         let mut queues = self.queues.iter().enumerate();

@@ -1,7 +1,8 @@
 //! Changes the statements of a session on their way to the server, in order to try a fix.
 //!
-//! The client notices neither the added statements nor an added transaction, so the recorded
-//! histories of a program remain valid.
+//! The responses are adjusted so that the client notices neither the added statements nor an added
+//! transaction. The behavior that has been recorded for an external program therefore remains
+//! valid, and the program need not run again for it.
 
 use std::sync::Arc;
 
@@ -15,14 +16,15 @@ use rowlock_model::{
 use super::mailbox::Caller;
 use super::{SimHost, SimSession};
 
-/// The step name of the statements that the client has not sent.
+/// The step name under which reports show the statements that a fix adds, such as a `BEGIN`.
 const ADDED_STEP: &str = "added by the fix";
 
-/// What a session needs to rewrite its statements.
+/// The state of a session whose statements are rewritten in order to test a suggested fix.
 #[derive(Debug)]
 pub(super) struct Link {
     rewriter: Arc<dyn Rewriter>,
-    /// The process and the step, if the client is a script.
+    /// The names of the process and of its next step, if the client is a process of a scenario
+    /// file. `None` for an external program.
     step: Option<(Arc<str>, Arc<str>)>,
     transaction: TransactionState,
 }
@@ -35,8 +37,9 @@ struct Outgoing {
 }
 
 impl SimSession {
-    /// Passes the following statements through `rewriter`. A script names its process and its next
-    /// step, and a program names nothing.
+    /// Passes all further statements of this session through `rewriter`, in order to test a fix. A
+    /// process of a scenario file passes its own name and that of its next step as `step`. An
+    /// external program passes `None`.
     #[doc(hidden)]
     pub fn rewrite_with(
         &mut self,
@@ -51,7 +54,9 @@ impl SimSession {
         }));
     }
 
-    /// Returns the state to pass to [`rewrite_with`](Self::rewrite_with) in order to continue.
+    /// Returns the rewriter's state of the current transaction, such as whether the fix has started
+    /// it. Pass it to the next call of [`rewrite_with`](Self::rewrite_with) to continue that
+    /// transaction.
     #[doc(hidden)]
     pub fn transaction_state(&self) -> TransactionState {
         self.link
@@ -67,7 +72,8 @@ impl SimSession {
             .as_mut()
             .and_then(|link| link.transaction.end_added())
         {
-            // The monitors see a failure.
+            // The client has not sent this statement, so it must not get the error. The monitors
+            // still observe it.
             let _ = self.run_added(sql).await;
         }
     }
@@ -76,7 +82,7 @@ impl SimSession {
         self.link.as_mut().expect("the session is rewritten")
     }
 
-    /// Runs a statement that the client has not sent.
+    /// Runs a statement that the fix adds, such as a `BEGIN`. Its result is hidden from the client.
     async fn run_added(&mut self, sql: &str) -> Result<(), DbError> {
         SimHost.name_step(ADDED_STEP);
         if self.link().step.is_some() {
@@ -95,7 +101,9 @@ impl SimSession {
         link.rewriter.rewrite(step, sql, args)
     }
 
-    /// Runs whatever must precede a statement. Its failure counts as that of the statement.
+    /// Runs the statements that the fix adds before the client's statement `sql`, such as a `BEGIN`
+    /// or a lock, and returns the SQL to send in place of `sql`. If an added statement fails,
+    /// returns its error, which the client receives as the error of its own statement.
     async fn prepare(&mut self, sql: &str, args: &[Value]) -> Result<Outgoing, DbError> {
         let rewrite = self.rewrite_of(sql, args).unwrap_or_default();
         let dialect = self.dialect;
@@ -121,7 +129,8 @@ impl SimSession {
         })
     }
 
-    /// Records how a statement has ended, and returns whether an added transaction is open.
+    /// Records whether the client's statement has failed. Returns whether the session is in a
+    /// transaction that the fix has started, which must be hidden from the client.
     fn complete(&mut self, error: Option<&DbError>) -> bool {
         let transaction = &mut self.link().transaction;
         transaction.complete(error);

@@ -6,8 +6,9 @@
 //! execution. The search shares only footprints with the stateful search, so the two cross-check
 //! each other. There are far more executions than states, so it suits only small programs.
 //!
-//! Faults are optional, so an execution may end with fault budget left. A process's faults are
-//! tried wherever its steps are, and clock advances wherever they are enabled.
+//! An execution may end without having used all the faults that the bounds allow. Whenever the
+//! search tries a process's steps in a state, it also tries that process's faults. Clock advances
+//! are tried wherever they are enabled.
 //!
 //! All choices of one process are dependent on each other. Steps that commit are dependent on each
 //! other if any property reads committed state.
@@ -34,16 +35,20 @@ const DEPTH_MAX: usize = 120;
 /// The number of steps between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
-/// The footprint object that every committing step writes.
+/// The id of a fictitious object that every committing step writes if there are properties. It
+/// makes all such steps conflict, so that the properties see every order of commits.
 const COMMITTED: u64 = 0xf0f0_f0f1_0000_0001;
 
-/// The footprint object for the set of times to which the clock may advance.
+/// The id of a fictitious object that represents the set of times to which the clock may advance. A
+/// step that creates a deadline writes it, and a step that ends a process reads it, so that both
+/// orders of the two are explored.
 const DEADLINES: u64 = 0xf0f0_f0f1_0000_0002;
 
 /// The originator of an event: a process, or `None` for the clock.
 type Actor = Option<usize>;
 
-/// A choice in a sleep set, with its footprint.
+/// A choice that has been explored already, with the objects that it reads and writes. It is
+/// skipped until a step conflicts with it.
 type SleepEntry = (Choice, FootprintId);
 
 /// A state of the current execution, with the event taken from it.
@@ -83,7 +88,8 @@ pub(crate) struct TestOptions {
 /// The combined result of all executions.
 #[derive(Debug)]
 pub(crate) struct DporResult {
-    /// The outcomes. Their state count holds the number of executions.
+    /// The outcomes. Their field `states` is the number of executions, because this search stores
+    /// no states.
     pub(crate) outcomes: OutcomeSet,
     /// The number of executions in which the program ran to completion.
     pub(crate) ends: u64,
@@ -155,7 +161,8 @@ impl<'a> DporSearch<'a> {
             let result = self.explore(&mut Vec::new(), None, progress);
             self.global.undo_to(mark);
             let result = match result {
-                // The step may only have lacked data that the server tracks from now on.
+                // The step may have seemed unsupported only because it read data that the server
+                // did not track yet. The server tracks that data from now on, so try again.
                 Err(PathAbort::Unsupported(_)) if self.global.rules_version() != self.rules => {
                     Ok(SearchStatus::Restart)
                 }
@@ -389,9 +396,12 @@ impl<'a> DporSearch<'a> {
         deadlines
     }
 
-    /// Adds the dependency between creating a deadline and ending a process. The clock advances
-    /// only while a process is running, and to the times that this process sees. A process that
-    /// ends can therefore prevent an advance to a deadline that another process is about to create.
+    /// Extends the footprint of the last step so that creating a deadline, such as the end of a
+    /// lease, conflicts with ending a process. `before` has the deadlines before the step.
+    ///
+    /// The clock advances only while some process is running, and only to the deadlines as the
+    /// running processes see them. A process that ends can therefore prevent an advance to a
+    /// deadline that another process is about to create.
     fn add_deadline_access(&self, process: Actor, before: &[i64], footprint: &mut Footprint) {
         if self.global.state.budget.clock == 0
             || self.test_options.injected_bug == InjectedBug::Deadlines
@@ -435,8 +445,10 @@ impl<'a> DporSearch<'a> {
         }
     }
 
-    /// Returns whether the last event is a server event that was not yet enabled when its process
-    /// acted in another session. Had it been enabled earlier, either could have come first.
+    /// Returns whether two events of the same process race with each other. That is so if the event
+    /// at `last` is a server event, such as the resumption of a blocked statement, that was not yet
+    /// enabled when the event at `at` occurred in another session. Had it been enabled earlier,
+    /// either could have come first.
     fn was_enabled_later(&self, at: usize, last: usize) -> bool {
         let earlier = &self.frames[at];
         let last = &self.frames[last];
@@ -450,8 +462,9 @@ impl<'a> DporSearch<'a> {
     /// Adds a backtrack point so that the event at `at` runs after the event at `last`, which races
     /// with it.
     fn reverse_race(&mut self, at: usize, last: usize) {
-        // Take the events that do not happen after `at`, followed by `last`. Any initial of that
-        // sequence will do.
+        // Take the later events that do not depend on `at`, followed by `last`. To reverse the
+        // race, it is enough to try any *initial* of that sequence first, that is, a process whose
+        // first event in it depends on no other event in it.
         let bit = 1u128 << at;
         let rest: Vec<usize> = (at + 1..last)
             .filter(|other| self.frames[*other].happens_after & bit == 0)
@@ -482,7 +495,8 @@ impl<'a> DporSearch<'a> {
         };
         match first.iter().find(|process| can(process)) {
             Some(process) => frame.backtrack.push(*process),
-            // No initial was enabled there yet, and any process might enable one.
+            // None of those processes had an enabled choice in that state. Any process might enable
+            // one, so try them all.
             None => {
                 for choice in &frame.enabled {
                     let process = global.process_of(*choice);

@@ -167,8 +167,9 @@ impl Enumeration<'_> {
     }
 }
 
-/// Caches the outcome hashes of terminal states. A stateless search reaches the same few terminal
-/// states repeatedly, and abstracting row order takes a full pass over the database each time.
+/// Caches the hashes by which the final states of different searches are compared. A stateless
+/// search reaches the same few final states repeatedly, and each hash takes a full pass over the
+/// database, because it must ignore the physical order of rows.
 #[derive(Debug, Default)]
 pub(crate) struct OutcomeHasher {
     /// Keyed by fingerprint and rules version.

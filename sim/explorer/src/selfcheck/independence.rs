@@ -18,7 +18,8 @@ use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::describe_request;
 
-/// Two steps that are dependent although their footprints do not conflict.
+/// Evidence of a bug in the simulator or the explorer: two steps whose order matters, although the
+/// objects that they are recorded to read and write (their footprints) do not conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dependence {
     /// The path to the state in which both steps are enabled.
@@ -58,7 +59,8 @@ struct PairOutcome {
     enabled: Vec<Choice>,
 }
 
-/// The components of a fingerprint, each as a digest and a description.
+/// The parts of a state, each as its hash and a readable description. They are used to show how two
+/// states differ.
 pub(crate) type Parts = Vec<(u128, String)>;
 
 /// Checks all pairs of steps in each reachable state.
@@ -66,7 +68,9 @@ pub(crate) struct IndependenceChecker<'a> {
     pub(crate) global: &'a mut GlobalState,
     /// The maximum number of states to visit.
     pub(crate) states_max: usize,
-    /// Whether both orders must also reach the same state and access the same objects.
+    /// Whether both orders of two steps must also reach the same state and access the same objects.
+    /// Otherwise the checker tests only that neither step disables the other, or a step that the
+    /// other enables.
     pub(crate) compares_states: bool,
     pub(crate) visited: FxHashSet<u128>,
 }

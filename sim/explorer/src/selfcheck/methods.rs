@@ -66,9 +66,10 @@ impl Explorer {
         self.collect_outcomes(Some(query), None)
     }
 
-    /// Like [`outcomes_of`](Self::outcomes_of), but without reductions, and with a clock that knows
-    /// no deadlines. It can advance by any number of ticks of `tick_micros`, up to a total of
-    /// `count`.
+    /// Like [`outcomes_of`](Self::outcomes_of), but without reductions, and with a clock that
+    /// advances in fixed intervals instead of to deadlines. Each advance is any multiple of
+    /// `tick_micros`, up to a total of `count` intervals. Tests compare the two in order to check
+    /// the choice of deadlines.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -106,7 +107,8 @@ impl Explorer {
         run.track_outcomes(query);
         run.global.config.ticks = ticks.map(|(length_micros, count)| Ticks {
             length_micros,
-            // The clock also ticks by microseconds.
+            // Add half an interval, because statements also advance the clock by a few
+            // microseconds.
             end_micros: run.global.db.now_micros() + count * length_micros + length_micros / 2,
         });
         let mut reducer = run.reducer(reductions, injected_bug);
@@ -213,9 +215,10 @@ impl Explorer {
         self.dependence(states_max, true)
     }
 
-    /// A weaker independence check for engines whose states hold more information than affects
-    /// future behavior. Searches only for a step that disables something another step enables,
-    /// although their footprints do not conflict.
+    /// A weaker form of [`undeclared_dependence`](Self::undeclared_dependence), for simulators in
+    /// which two orders of independent steps can leave states that differ in irrelevant details. It
+    /// does not compare states. It searches only for two steps whose footprints do not conflict,
+    /// although one disables the other, or a step that the other enables.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -242,9 +245,10 @@ impl Explorer {
         checker.run().or_else(ignore_unsupported)
     }
 
-    /// Meets all states in the order that [`shuffled`](Self::shuffled) selects, and then returns their
-    /// fingerprints and the digests of their steps' footprints, which must not depend on that order.
-    /// Returns `None` if there are more than `states_max` states.
+    /// Visits all states in the order that [`shuffled`](Self::shuffled) selects, and returns their
+    /// fingerprints and the hashes of their steps' footprints. A test compares the results for
+    /// different orders, which must be equal. Returns `None` if there are more than `states_max`
+    /// states.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -254,7 +258,8 @@ impl Explorer {
         let mut reducer = run.reducer(run.reductions, InjectedBug::Nothing);
         run.global.config.tracks_footprints = true;
         let mut digests = None;
-        // The first two walks learn what the programs observe.
+        // Only the result of the third walk is returned. The first two fill the interning tables in
+        // the shuffled order, and discover what the processes observe, which changes fingerprints.
         for salt in [shuffled, shuffled, None] {
             let mut walk = Walk {
                 global: &mut run.global,
@@ -337,7 +342,8 @@ impl ActiveExploration {
     }
 }
 
-/// Treats an unsupported feature as no finding, since no search continues past one.
+/// Converts the abort of a self-check into its result. An unsupported feature gives `Ok(None)`, as
+/// if the check had found nothing, because no search would continue past that feature either.
 fn ignore_unsupported<T>(abort: PathAbort) -> Result<Option<T>, ExploreError> {
     match abort {
         PathAbort::Error(error) => Err(error),

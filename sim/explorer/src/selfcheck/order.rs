@@ -18,7 +18,8 @@ pub(super) struct Walk<'a> {
     pub(super) salt: Option<u64>,
     pub(super) states_max: usize,
     pub(super) visited: FxHashSet<u128>,
-    /// The fingerprints of the states, with and without reductions, and the digests of the footprints.
+    /// The hashes collected so far: the fingerprint of each state, with and without reductions, and
+    /// the hash of each step's footprint.
     pub(super) digests: BTreeSet<u128>,
 }
 

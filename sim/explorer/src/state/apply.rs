@@ -24,8 +24,8 @@ use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
 use crate::runtime::{HostResponse, ProcessInput};
 
-/// The number of sessions that processes may open. A simulated PostgreSQL server has room for 192, and
-/// the checks need some of their own.
+/// The number of sessions that processes may open. A simulated PostgreSQL server has room for 192,
+/// and the property checks need some of their own.
 const CONNECTIONS_MAX: usize = 180;
 
 impl GlobalState {
@@ -41,7 +41,8 @@ impl GlobalState {
         if is_tallied {
             self.end_tallied_step();
         }
-        // This takes precedence, because the SQL or the process may have handled the error.
+        // An interrupt (a limit or Ctrl-C) takes precedence over the step's result. It makes the
+        // running statement fail, and the SQL or the process may have caught that error.
         if interrupt::is_pending() {
             interrupt::attribute(|| self.describe_step(choice));
             ExploreError::check_interrupt()?;
@@ -113,8 +114,8 @@ impl GlobalState {
     }
 
     fn apply_monitored(&mut self, choice: Choice) -> Result<(), PathAbort> {
-        // No process acts in an advance of the clock. The statements that it may run to find the next
-        // deadline are experiments, which are undone, so they must stay out of the trace.
+        // Do not trace a clock advance, because no process acts in it. It may run statements to
+        // find the next deadline, but those are undone, and must not appear in the trace.
         if self.is_tracing()
             && !matches!(choice, Choice::Advance(_))
             && let Some(tracer) = self.db.tracer()
@@ -141,8 +142,8 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Returns the footprint of the last choice, covering both the server and the explorer. Valid
-    /// only while footprints are tracked.
+    /// Returns the footprint of the last choice: the objects that it read and wrote, both inside
+    /// and outside the server. Valid only while footprints are tracked.
     pub(crate) fn take_footprint(&mut self) -> Footprint {
         let mut footprint = Footprint::default();
         self.take_footprint_into(&mut footprint);
@@ -161,7 +162,8 @@ impl GlobalState {
         footprint.writes.dedup();
     }
 
-    /// Records that the current choice reads and writes an object of the explorer.
+    /// Adds an object outside the server to the footprint of the current choice, as both read and
+    /// written. Two choices that touch the same object are then explored in both orders.
     pub(crate) fn touch(&mut self, object: ExplorerObject) {
         if self.config.tracks_footprints {
             self.touched.push(object.id());
@@ -445,7 +447,9 @@ impl GlobalState {
         }
     }
 
-    /// Delivers a memoized response, identified by `number`, to the client of a connection.
+    /// Delivers a response that the server has cached under the id `number` to the client of a
+    /// connection. If the process has received that response in the same state before, it moves to
+    /// its next state without the response being copied or compared.
     #[inline(always)]
     fn respond_memoized(
         &mut self,
@@ -467,8 +471,9 @@ impl GlobalState {
         self.respond_materialized(process, request, conn, number, is_plain)
     }
 
-    /// Slow path of `respond_memoized` that materializes the response. If delivery has no other
-    /// effects (`is_plain`), caches the trie edge under `number` for next time.
+    /// The slow path of `respond_memoized`, which fetches the full response and delivers it. If the
+    /// delivery only advances the process (`is_plain`), the resulting trie node is cached under
+    /// `number` for the next time.
     #[inline(never)]
     fn respond_materialized(
         &mut self,
@@ -524,11 +529,13 @@ impl GlobalState {
                     | ErrorClass::Contention
                     | ErrorClass::Unique
             );
-            // A deadlock error names the sessions in the cycle, which breaks symmetry.
+            // A deadlock error names the sessions in the cycle, so identical processes are no
+            // longer interchangeable, and symmetry reduction must be turned off.
             if error.class == ErrorClass::Deadlock {
                 self.learned.learn(Fact::IdentityObserved);
             }
             // An external program that works on a real server is unlikely to have a syntax error.
+            // If its SQL cannot be parsed, assume that the simulator lacks the syntax.
             let is_unparsed = self.config.actors[process].is_external && error.is_parser_failure();
             if error.class == ErrorClass::Unsupported || is_unparsed {
                 return Err(PathAbort::Unsupported(
@@ -783,7 +790,8 @@ impl GlobalState {
         self.respond(process, request, conn, error)
     }
 
-    /// Interns a delayed request and returns its key.
+    /// Stores a statement that will reach the server after its client has seen the connection fail,
+    /// and returns its key in `late_requests`.
     fn intern_late_request(&mut self, request: Request) -> u64 {
         let digest = digest_of(&request) as u64;
         self.late_requests.insert(digest, request);

@@ -30,11 +30,12 @@ pub(crate) fn is_fault(choice: Choice) -> bool {
     )
 }
 
-/// Identifies a request within a program: the trie, the node and the request id.
+/// Identifies a request that a program makes after one particular history: the index of the
+/// program's trie, the node of that history, and the request id.
 pub(crate) type RequestSite = (usize, NodeId, u32);
 
 impl GlobalState {
-    /// Returns the request that a choice refers to.
+    /// Returns the pending request that a `Step` choice performs, or `None` for any other choice.
     pub(crate) fn request_site(&self, choice: Choice) -> Option<RequestSite> {
         let Choice::Step(ProcessId(process), request) = choice else {
             return None;
@@ -62,11 +63,13 @@ impl GlobalState {
         let mut sleeps = Vec::new();
         if self.state.budget.clock > 0 {
             self.clock_choices(out);
-            // The default advance passes no timeout, but a sleep may.
+            // With the default bound on clock advances, `clock_choices` omits every advance past a
+            // server timeout. The end of a sleep may lie past one, so add those separately.
             if self.config.has_default_clock {
                 self.sleep_choices(work, &mut sleeps);
             }
-            // With nothing left to do, it would only put off the end of the run.
+            // This advance makes later timestamps differ from earlier ones. If no work is enabled,
+            // it would only postpone the end of the run.
             if work && self.config.ticks.is_none() {
                 self.separating_choice(start, out);
             }
@@ -97,13 +100,17 @@ impl GlobalState {
         work
     }
 
-    /// Reduces the choices from `out[start]` on to those of the pooler, if it can act. This loses no outcome:
+    /// If the connection pooler can act, removes all other choices from `out[start..]`. It can act
+    /// by noticing a disconnect, or by assigning a server connection to a waiting request. Letting
+    /// it act first loses no outcome:
     ///
-    /// * No process can observe when the pooler notices the disconnect of a client without a transaction.
-    /// * A request that waits although a server connection is free could as well have been sent later.
+    /// * No process can observe when the pooler notices the disconnect of a client that has no
+    ///   transaction.
+    /// * If a request waits although a server connection is free, the outcome is the same as if it
+    ///   had been sent later.
     ///
-    /// There is no partial-order reduction behind a pooler. Without this one, a program that closes a pool
-    /// of ten connections would multiply the number of states by 1,024.
+    /// The other partial-order reductions do not apply behind a pooler. Without this one, a program
+    /// that closes a pool of ten connections would multiply the number of states by 1,024.
     #[inline(never)]
     fn put_pooler_first(&self, out: &mut Vec<Choice>, start: usize) {
         if self.db.pool_size() == 0 {
@@ -162,8 +169,9 @@ impl GlobalState {
         self.connection_choices(out);
     }
 
-    /// Returns whether a running process with one pending request can send it, and has no other
-    /// session on which anything could happen.
+    /// Returns whether the only pending request of a running process can be sent now, and the
+    /// process has no other session on which anything could happen. The caller must have checked
+    /// that there is exactly one pending request.
     pub(crate) fn has_only_step(&self, process: usize) -> bool {
         let conn = &self.state.connections[process];
         self.has_one_session_each() && conn.in_flight.is_none() && conn.client == ClientState::Open
@@ -198,7 +206,8 @@ impl GlobalState {
                     let conn = &self.state.connections[self.find_connection(process, *local)];
                     if conn.in_flight.is_none() {
                         out.push(Choice::Step(id, request));
-                        // Nothing is sent, so the three kinds of loss are the same.
+                        // The kinds of `Loss` differ only in what happens to the statement. A wait
+                        // for a notification sends none, so one kind is enough.
                         if self.state.budget.drops > 0 && conn.client == ClientState::Open {
                             out.push(Choice::LoseConnection(id, request, Loss::NotArrived));
                         }

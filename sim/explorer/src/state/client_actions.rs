@@ -1,9 +1,10 @@
-//! Performs the [`ClientAction`]s of scripted processes: notifications, signals and choices.
+//! Performs the [`ClientAction`]s of the processes in scenario files: waiting for a notification,
+//! sending or waiting for a signal, and choosing among several options (`choose`).
 //!
-//! None of them needs its own kind of choice. The options of a choice are several pending requests
-//! of one process, and a wait for a signal is a request that is enabled once the signal is pending.
-//! A wait for a notification blocks and resumes like a statement, although its session stays idle
-//! on the server.
+//! None of them needs its own variant of `Choice`. The options of `choose` are several pending
+//! requests of one process. A wait for a signal is a request that is enabled once the signal has
+//! been sent. A wait for a notification blocks and resumes like a statement, although its session
+//! stays idle on the server.
 
 use rowlock_engine::database::{Progress, Request, Response};
 use rowlock_model::client_action::ClientAction;
@@ -39,7 +40,7 @@ impl GlobalState {
     /// Returns whether a process can perform an action that uses no session.
     pub(super) fn is_local_enabled(&self, process: usize, action: &ClientAction) -> bool {
         let ClientAction::WaitForSignal(name) = action else {
-            // See `state::live`.
+            // Only the scheduler of the live mode performs these two actions. See `state::live`.
             return !matches!(action, ClientAction::Enqueue(_) | ClientAction::HoldReply);
         };
         let shift = self.config.actors[process].signal_shift(name);
@@ -91,7 +92,8 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Takes a notification on a connection, or blocks if there is none and the process `waits`.
+    /// Delivers the oldest PostgreSQL notification of a connection to its process. If there is
+    /// none, blocks if `waits` is set, and otherwise delivers an empty result.
     #[cold]
     pub(super) fn receive(
         &mut self,

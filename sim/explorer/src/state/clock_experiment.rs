@@ -1,9 +1,12 @@
-//! Finds the deadlines that the data-flow analysis cannot derive, by experiment.
+//! Finds, by experiment, the deadlines that the server's data-flow analysis cannot derive. A
+//! *deadline* is a time at which a comparison with the clock changes its result, such as that in
+//! `extract(epoch FROM now() - locked_at) > 30`.
 //!
-//! A clock experiment sets the clock to a later time, runs some code, records its
-//! [comparisons](rowlock_model::comparisons), and undoes everything. It tries times that grow
-//! geometrically, and bisects wherever two neighbors have different outcomes. This assumes that a
-//! comparison does not change its outcome and change it back between two neighbors.
+//! A *clock experiment* sets the clock to a later time, runs some code, records the outcomes of its
+//! [comparisons](rowlock_model::comparisons), and undoes everything. It tries times at
+//! geometrically growing distances, and bisects wherever two consecutive times give different
+//! outcomes. This assumes that a comparison does not change its outcome and change it back between
+//! two consecutive times.
 
 use std::rc::Rc;
 
@@ -23,11 +26,12 @@ const DAY_MS: i64 = 86_400 * SECOND_MS;
 /// the current time in every field of a date.
 const HORIZON_MS: i64 = (((866 * 24 + 13) * 60 + 37) * 60 + 23) * 1_000 + 457;
 
-/// The number of changes after which a return to an earlier outcome is no longer a deadline. A
-/// periodic comparison would otherwise have thousands.
+/// Once an experiment has found this many deadlines, it ignores changes that only return to an
+/// outcome seen before. A periodic comparison, such as one on the seconds of the current time,
+/// would otherwise yield thousands of deadlines.
 const REPEATS_AFTER: usize = 4;
 
-/// The maximum number of deadlines of one fragment.
+/// The maximum number of deadlines that an experiment finds for one piece of code (`CodeFragment`).
 const CHANGES_MAX: usize = 16;
 
 /// The number of cached results that are tried before a new experiment.
@@ -36,32 +40,40 @@ const TRIES_MAX: usize = 8;
 /// The number of entries at which a cache is emptied.
 const ENTRIES_MAX: usize = 1 << 18;
 
-/// The first millisecond with a new outcome.
+/// A deadline: the first millisecond, counted from now, at which the comparisons of some code have
+/// a different outcome than just before.
 #[derive(Clone, Copy, Debug)]
 struct Change {
     after_ms: i64,
-    /// The comparisons one millisecond earlier, and at that time.
+    /// The comparisons that the code makes at `after_ms - 1` and at `after_ms`.
     sides: [Comparisons; 2],
 }
 
-/// The changes of one fragment, in ascending order.
+/// The times at which the comparisons of one piece of code change their outcomes, in ascending
+/// order.
 #[derive(Debug, Default)]
 struct Changes {
     list: Vec<Change>,
-    /// Whether some were left out.
+    /// Whether `list` is incomplete, because the outcomes change periodically or more than
+    /// `CHANGES_MAX` times.
     is_partial: bool,
-    /// Whether not even the operands depend on the time.
+    /// Whether the code does not depend on the clock at all: its comparisons have the same outcomes
+    /// and the same operands now and in the far future.
     is_constant: bool,
 }
 
-/// Identifies an experiment whatever its time. Like the comparisons, it does not determine the changes.
+/// A cache key that stays the same if an experiment is repeated after only the clock has advanced.
+/// Two experiments with the same key can still have different deadlines, so a cached result must be
+/// verified before it is used.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Anchor {
     /// The comparisons at one time that is fixed for the whole search.
     fixed: Comparisons,
-    /// The outcomes now and at the horizon.
+    /// The outcomes of the comparisons now and at the last time that is tried, `HORIZON_MS` from
+    /// now.
     outcomes: [u64; 2],
-    /// The part of the time that is finer than the milliseconds in which changes are found.
+    /// The microseconds within the current millisecond. Deadlines are found in whole milliseconds
+    /// from now, so a result can be reused only if this part is the same.
     micros: i64,
 }
 
@@ -79,7 +91,9 @@ impl Changes {
         }
     }
 
-    /// Returns whether `run` has the same comparisons on both sides of each change.
+    /// Verifies a cached result. Returns whether `run`, which runs the code a given number of
+    /// milliseconds from now, makes the recorded comparisons just before and at each of these
+    /// deadlines.
     fn occur_in(&self, run: &mut dyn FnMut(i64) -> Comparisons) -> bool {
         let mut list = self.list.iter();
         list.all(|change| change.sides == [run(change.after_ms - 1), run(change.after_ms)])
@@ -89,22 +103,27 @@ impl Changes {
 /// The results of earlier clock experiments.
 #[derive(Debug, Default)]
 pub(crate) struct ClockExperimentCache {
-    /// By the state of the server and of the fragment.
+    /// The results keyed by a hash of everything that they depend on: the server's state, the time,
+    /// and the code that was run. These need no verification.
     by_state: FxHashMap<u128, Rc<Changes>>,
-    /// By the comparisons now and at the horizon, which many states share. These do not determine
-    /// the changes, so an entry is verified before it is used.
+    /// The results keyed by the comparisons that the code makes now and at the last time that is
+    /// tried. Many states share such a key. It does not determine the deadlines in between, so an
+    /// entry is verified before it is used.
     by_comparisons: FxHashMap<[Comparisons; 2], Vec<Rc<Changes>>>,
-    /// Those that are complete, by what stays the same while only the clock moves. Each comes with the time
-    /// from which it was found, in milliseconds since the start of the search.
+    /// The results that omit no deadline, under a key that stays the same while only the clock
+    /// advances. Each comes with the time of its experiment, in milliseconds since the start of the
+    /// search, so that its deadlines can be shifted to the current time.
     by_anchor: FxHashMap<Anchor, Vec<(i64, Rc<Changes>)>>,
-    /// Whether a statement of a program ignores the clock in every state. The catalog queries of
-    /// drivers do, and can cost more than the rest of a search.
+    /// For statements of external programs, whether the statement is independent of the clock in
+    /// every state, so that it needs no further experiments. That is true of the catalog queries of
+    /// drivers, whose experiments could otherwise take longer than the rest of the search.
     is_timeless: FxHashMap<Request, bool>,
 }
 
 impl ClockExperimentCache {
-    /// Returns the changes of the comparisons that `run` returns for a number of milliseconds from now,
-    /// which is `elapsed_micros` after the start of the search.
+    /// Returns the times at which the comparisons of some code change their outcomes, reusing a
+    /// cached result if possible. `run(ms)` runs the code `ms` milliseconds from now and returns
+    /// its comparisons. `elapsed_micros` is the time from the start of the search until now.
     fn changes(
         &mut self,
         elapsed_micros: i64,
@@ -112,7 +131,8 @@ impl ClockExperimentCache {
     ) -> Rc<Changes> {
         let mut ends = [run(0), run(HORIZON_MS)];
         if !self.by_comparisons.contains_key(&ends) && ends[0] != ends[1] {
-            // The first runs may have planned a statement.
+            // The first runs may have included the planning of a statement, which makes comparisons
+            // of its own. Repeat them to exclude those.
             ends = [run(0), run(HORIZON_MS)];
         }
         if ends[0] == ends[1] {
@@ -122,7 +142,8 @@ impl ClockExperimentCache {
             });
         }
         let known = self.by_comparisons.entry(ends).or_default();
-        // A few of the latest are worth a try, as a failed one costs little.
+        // Try the most recent results with this key. Verifying one takes far fewer runs than a new
+        // experiment.
         let mut latest = known.iter().rev().take(TRIES_MAX);
         if let Some(changes) = latest.find(|changes| changes.occur_in(run)) {
             return Rc::clone(changes);
@@ -155,7 +176,8 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
     let mut changes = Changes::default();
     let mut current = run(0).outcomes;
     let mut seen = vec![current];
-    // The times start close together again after each change, which may be the first of a series.
+    // The distances between the times that are tried grow from `origin`. It moves to each deadline
+    // that is found, because more deadlines may follow closely.
     let mut origin = 0;
     let mut low = 0;
     let mut next = SECOND_MS;
@@ -167,7 +189,8 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
                 !seen.contains(&outcomes)
             }
         };
-        // The first execution of a statement with new values also plans it, which compares values too.
+        // Confirm a different outcome with a second run. The first execution of a statement with
+        // new values also plans it, and the planner's comparisons are recorded too.
         let mut outcomes_at = |ms: i64| match run(ms).outcomes {
             same if same == current => same,
             _ => run(ms).outcomes,
@@ -190,7 +213,8 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
             let sides = [run(low), run(high)];
             current = sides[1].outcomes;
             if sides[0].outcomes != current {
-                // Only a periodic comparison returns to an outcome, and then does so forever.
+                // An outcome that has been seen before indicates a periodic comparison, which has
+                // more deadlines than the list can hold.
                 changes.is_partial |= seen.contains(&current);
                 origin = high / SECOND_MS * SECOND_MS;
                 next = (origin + SECOND_MS).min(HORIZON_MS);
@@ -210,15 +234,17 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
     changes
 }
 
-/// Returns the distance to try after `ms`. The steps are shortest within a day, where the fields of
-/// a time wrap around.
+/// Returns the next offset at which to run the code after the offset `ms`, in milliseconds. Offsets
+/// grow by a factor of 1.9 during the first day, and by 7.3 afterward. The first day needs smaller
+/// steps, because seconds, minutes and hours wrap around within it.
 fn next_time(ms: i64) -> i64 {
     let tenths = if ms < DAY_MS { 19 } else { 73 };
     (ms * tenths / 10 / SECOND_MS + 1) * SECOND_MS
 }
 
-/// Returns the next time to try between two others. Most deadlines are very close to a whole number
-/// of seconds from now, which needs fewer attempts than halving.
+/// Returns the next offset to try when bisecting between `low` and `high`, in milliseconds from
+/// now. Most deadlines are very close to a whole number of seconds from now, so trying whole
+/// seconds and their neighbors first needs fewer attempts than plain halving.
 fn split(low: i64, high: i64) -> i64 {
     const CLOSE_MS: i64 = 2;
     let middle = low.midpoint(high);
@@ -233,14 +259,17 @@ fn split(low: i64, high: i64) -> i64 {
 }
 
 impl GlobalState {
-    /// Returns the first millisecond after each change in the outcome of a comparison that a process
-    /// or a property is about to make, in microseconds since 1970.
+    /// Returns the future times at which a comparison in the upcoming code of a process, or in the
+    /// query of a property, changes its outcome, such as the end of a lease. Each is the first
+    /// millisecond with the new outcome, in microseconds since 1970. They are found by running that
+    /// code at later times.
     pub(super) fn deadlines_by_experiment(&mut self) -> Vec<i64> {
         self.changes_by_experiment(|lookahead| lookahead.fragments())
     }
 
-    /// Returns the first millisecond of each next *window*, in microseconds since 1970. A window is a span
-    /// in which a process computes the same value from the clock, as with `date_trunc('hour', now())`.
+    /// Returns the times at which new *windows* begin for the running processes, in microseconds
+    /// since 1970. A window is a span in which a process computes the same value from the clock, as
+    /// with `date_trunc('hour', now())`.
     pub(super) fn window_ends(&mut self) -> Vec<i64> {
         let now = self.db.now_micros();
         self.changes_by_experiment(|lookahead| lookahead.repetitions(now))
@@ -268,7 +297,9 @@ impl GlobalState {
         };
         let mut deadlines = Vec::new();
         for fragment in fragments(&lookahead) {
-            // A pending statement may be in a transaction, which fixes the time.
+            // Only a program's earlier statements can be cached as independent of the clock. A
+            // pending one may merely seem so, because it runs in a transaction that has fixed
+            // `now()`.
             let earlier = match &fragment {
                 CodeFragment::Statement {
                     request,
@@ -303,7 +334,8 @@ impl GlobalState {
                     }
                     found = Some(changes);
                 };
-                // A memoized statement compares nothing.
+                // Bypass the memo table. A statement whose result is looked up there is not
+                // executed, so its comparisons would not be recorded.
                 match self.db.memoization() {
                     Some(server) => server.bypass(&mut experiment),
                     None => experiment(&mut self.db),

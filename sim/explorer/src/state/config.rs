@@ -20,63 +20,82 @@ use crate::program::{ProcessSpec, TimeUse};
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) actors: Vec<Actor>,
-    /// The node at which each process started.
+    /// For each process, the trie node that represents its initial state.
     pub(crate) initial_nodes: Vec<NodeId>,
     /// The server session id of connection 0. The setup may have used lower ids.
     pub(crate) first_session: u8,
     /// The server's count of writes after the setup.
     pub(crate) initial_writes: u64,
-    /// The changes that the connect scripts have made before the first step, each with the index of its program.
+    /// The changes to the schema or the journal mode that connect scripts (the SQL that runs on
+    /// each new session) have made before the first step. Each comes with the index of the
+    /// `ProcessSpec` whose script made it.
     pub(crate) changes_on_connect: Vec<(ConnectChange, usize)>,
     /// Whether every process was declared with exactly one session.
     pub(super) one_session_each: bool,
     /// Whether a finished process must have released all its resources.
     pub(crate) no_leak: bool,
-    /// The findings that count as passing, with those that they cover.
+    /// The findings that do not count as violations, for example because they have been reported
+    /// already. A finding is also tolerated if one of these has the same kind and all of its
+    /// subjects (see `Finding::covers`).
     pub(crate) tolerated: Vec<Finding>,
-    /// The finding of the counterexample that is being shrunk or explained. The judge's findings that
-    /// do not cover it count as passing.
+    /// The finding to reproduce while a counterexample is being shrunk or explained. The `no race`
+    /// check then reports only a finding that has the same kind and all of its subjects, so that
+    /// the counterexample does not turn into one for another problem.
     pub(crate) sought: Option<Finding>,
     /// Whether the server detects a crash immediately, making it one event instead of several.
     pub(crate) detect_crashes_immediately: bool,
-    /// The maximum number of rounds per process, or 0 for no limit.
+    /// The maximum number of rounds (calls of its step function) per process, or 0 for no limit.
     pub(crate) rounds: u32,
-    /// The number of sleeps that each process may finish without using the clock budget.
+    /// The number of sleeps that each process may finish without counting against the bound on
+    /// clock advances (`Bounds::clock`).
     pub(crate) sleeps: u32,
-    /// The number of server timeouts that a run may reach without the clock budget.
+    /// How often per run the clock may advance to a server timeout, such as `lock_timeout`, without
+    /// counting against `Bounds::clock`.
     pub(crate) timeouts: u32,
-    /// Whether a statement is preempted only if its prefix conflicts with another enabled choice.
+    /// Whether a statement is preempted (interrupted midway) only if the part that runs before the
+    /// interruption conflicts with another enabled choice. Other preemptions add no behavior.
     pub(crate) prunes_preemptions: bool,
-    /// Whether some process takes notifications.
+    /// Whether some script has a step that waits or polls for a PostgreSQL notification (`LISTEN`).
     pub(crate) has_notifications: bool,
     /// Whether some process is an external program.
     pub(crate) has_programs: bool,
-    /// Whether this is the live mode, whose programs do not count for `has_programs`.
+    /// Whether this is the live mode, which runs workers that never exit under random schedules.
+    /// Those workers are external programs too, but do not set `has_programs`.
     pub(crate) is_live: bool,
-    /// The time on the grid at which the processes start.
+    /// The time at which the processes start, in microseconds since 1970, rounded down to the 10 ms
+    /// resolution of external programs' clocks (`TIME_GRID`).
     pub(crate) start_time: i64,
-    /// The greatest length of a pause, in steps of the time grid.
+    /// The longest time for which a process may be stalled (`Bounds::max_delay_ms`), in units of
+    /// `TIME_GRID`, which is 10 ms.
     pub(crate) max_delay_steps: u32,
-    /// How the program of each trie uses the time, as far as that is known. Each level of delays sets this.
+    /// For each `ProcessSpec`, what is known about how its program depends on time. This is updated
+    /// whenever a search with another bound on delays begins.
     pub(crate) time_use: Vec<TimeUse>,
-    /// Whether a pause is extended beyond the known deadlines to its greatest length, if the time is measured.
+    /// Whether the search also stalls a process for the maximum time, `max_delay_steps`, and not
+    /// only until the known deadlines. This applies only if some code computes with the time, so
+    /// that it may have a deadline that is not known.
     pub(crate) has_longest_pauses: bool,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
-    /// Whether that bound is not the user's. See [`Explorer::default_clock`](crate::Explorer::default_clock).
+    /// Whether the bound on clock advances is Rowlock's default instead of a value that the user
+    /// has set. See [`Explorer::default_clock`](crate::Explorer::default_clock).
     pub(crate) has_default_clock: bool,
-    /// Whether the clock may advance only so that sorted timestamps differ.
+    /// Whether the search tries an advance of one second whose only purpose is to give different
+    /// values to stored timestamps that a statement sorts.
     pub(crate) separates_sorted_times: bool,
-    /// The ticks at which the clock stops instead of deadlines, which only tests request.
+    /// If set, the clock advances in fixed intervals instead of to deadlines. Only tests use this,
+    /// to check that stopping at deadlines loses no outcome.
     pub(crate) ticks: Option<Ticks>,
-    /// The queries of the properties, whose comparisons with the clock imply deadlines.
+    /// The queries of the properties. If one compares a value with the clock, the search must also
+    /// try the time at which the result of that comparison changes.
     pub(crate) property_queries: Vec<StatementId>,
     /// The server's memoization mode during a stateful search.
     pub(crate) memo_mode: MemoMode,
     /// Whether the hash is updated when processes change. It is not needed unless states are
     /// counted.
     pub(crate) is_hashed: bool,
-    /// Whether to track footprints for [`GlobalState::take_footprint`].
+    /// Whether to record the objects that each step reads and writes, for
+    /// [`GlobalState::take_footprint`].
     pub(crate) tracks_footprints: bool,
     /// Whether to record [`StepEffects::response`].
     pub(crate) recording: bool,
@@ -96,7 +115,9 @@ pub(crate) struct Actor {
     pub(crate) connect: Option<Arc<str>>,
     pub(crate) reconnects: bool,
     pub(crate) is_external: bool,
-    /// Whether the server lists all of its deadlines.
+    /// Whether every time that matters to this process is the end of a sleep or a value in a
+    /// timestamp column. The search then need not look for others by running the process at later
+    /// times. See `ProcessSpec::with_stored_deadlines`.
     pub(crate) stores_deadlines: bool,
     pub(crate) may_crash: bool,
     pub(crate) takes_notifications: bool,

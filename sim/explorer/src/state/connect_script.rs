@@ -5,7 +5,9 @@ use rowlock_model::sql_text::Statement;
 
 use super::config::Actor;
 
-/// A change that can fail if another process runs at the same time.
+/// A change that a connect script (the SQL that runs on each new session) makes to the database. It
+/// could fail if another process ran at the same time, but the search does not check that, because
+/// the scripts of the initial sessions run one after another before it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectChange {
     Schema,
@@ -40,7 +42,8 @@ pub(super) fn changes(db: &BoxedEngine, actor: &Actor) -> Vec<ConnectChange> {
         let Progress::Done(response) = copy.submit(session, &Request::Batch(sql.into())) else {
             break;
         };
-        // A statement that fails on its own may succeed as part of the script.
+        // Count a failed statement as a change too, because it may succeed as part of the whole
+        // script.
         if copy.committed_version() != version || response.error().is_some() {
             changes.extend(requested_change(&statement));
         }

@@ -1,21 +1,27 @@
-//! The default order of the inputs of external programs, and the delays that depart from it.
+//! The default order in which an external program receives its inputs, and the *delays* that
+//! deviate from that order.
 //!
-//! Each order of its inputs is a history for which a program must run again. So an instance gets
-//! the reply to its oldest request that is not waiting for a lock, and a notification only while it
-//! has no such request. Time passes only when nothing can run, up to the next timer. Two things cost
-//! one delay each (Emmi, Qadeer and Rakamarić, "Delay-bounded scheduling", POPL 2011):
+//! Each new order of inputs requires running the program again, which is expensive, so the search
+//! limits these orders. By default, an instance of a program gets the reply to its oldest request
+//! that is not waiting for a lock, and gets a notification only while it has no such request. Time
+//! passes only when nothing can run, and only up to the next timer. Each of the following counts as
+//! one delay, and `Bounds::delays` limits their number per run (Emmi, Qadeer and Rakamarić,
+//! "Delay-bounded scheduling", POPL 2011):
 //!
-//! * Any other input.
-//! * A *pause*: time passes although a process could run. If its own timer fires meanwhile, the
-//!   pause is a *slow reply*.
+//! * Any other input, such as a reply that overtakes an older one on another connection.
+//! * A *pause*: time passes although a process could run, as in a long garbage collection. If the
+//!   process's own timer fires during the pause, the pause represents a *slow reply*.
 //!
-//! A pause exists only if something can notice it, and ends where that happens: at a deadline or a
-//! timeout in the database, at a timer of a program, or at a length that a program or a statement
-//! measures. Otherwise the interleavings of different processes cost nothing.
+//! A pause is explored only if it can affect something, and ends at the time at which it does: at a
+//! deadline (such as the end of a lease) or a timeout in the database, at a timer of a program, or
+//! after a duration that a program or a statement tests for. Interleaving the steps of different
+//! processes never counts as a delay.
 //!
-//! No kind needs a choice of its own, so schedules and replays do not know of them. A pause
-//! begins with an advance, which every reduction takes to conflict with everything. Between two
-//! advances, the steps of other processes can only enable the choices of a process.
+//! Delays are expressed with the ordinary `Step` and `Advance` choices, so schedules and replays
+//! need no special events for them. The reductions remain sound for two reasons. A pause begins
+//! with a clock advance, which every reduction treats as conflicting with all steps. Between two
+//! advances, the steps of other processes can enable the choices of a process, but never disable
+//! them.
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::TIME_GRID;
@@ -31,17 +37,20 @@ use super::trie::{Action, Pending};
 use crate::program::TimeUse;
 use crate::runtime::Wake;
 
-/// Converts microseconds to steps of the time grid, of which a [`Pause`] has room for 30 bits.
+/// Converts microseconds to units of `TIME_GRID` (10 ms), rounding down. The result is capped to
+/// the 30 bits in which a [`Pause`] stores it.
 pub(crate) fn grid_steps(micros: u64) -> u32 {
     (micros / TIME_GRID as u64).min(u64::from(u32::MAX >> 2)) as u32
 }
 
-/// Returns the shortest advance on the grid that is longer than `micros`.
+/// Returns the smallest multiple of `TIME_GRID` (10 ms) that is greater than `micros`.
 fn past_on_grid(micros: i64) -> i64 {
     (micros / TIME_GRID + 1) * TIME_GRID
 }
 
-/// Whether a process is paused, whether it may resume, and for how much longer it may stay paused.
+/// The pause of a process, during which it takes no step while the clock advances. The value 0
+/// means that it is not paused. Otherwise bit 0 is set, bit 1 says whether the process may resume
+/// now, and the other bits are the longest time that it may stay paused, in units of `TIME_GRID`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Pause(pub(super) u32);
 
@@ -54,7 +63,9 @@ impl Pause {
         self.0 != 0
     }
 
-    /// Returns whether the process is paused and may not resume yet.
+    /// Returns whether the process is paused and may not resume yet. That is the case after the
+    /// clock has advanced to a program's timer, until another process has made progress. Resuming
+    /// before that would make the pause pointless.
     fn is_held(self) -> bool {
         self.0 & 3 == 1
     }
@@ -69,12 +80,14 @@ impl Pause {
 enum Target {
     /// The timer of a program is due.
     Timer,
-    /// A deadline in the database has passed, or a pause has its greatest length.
+    /// A deadline, such as the end of a lease or of a server timeout, has passed, or a process has
+    /// been paused for the longest time allowed.
     Deadline,
 }
 
 impl GlobalState {
-    /// Sets the number of delays that a run from the current state may use.
+    /// Sets the number of delays (pauses of a program, or inputs out of their default order) that a
+    /// run from the current state may use.
     pub(crate) fn set_delays(&mut self, delays: u32) {
         if delays > 0 {
             self.learned.learn(Fact::Slept);
@@ -100,8 +113,9 @@ impl GlobalState {
         &self.config.time_use[self.config.actors[process].trie]
     }
 
-    /// Returns whether a pause of any length may change a key or a number that is computed from the
-    /// time, or a comparison whose deadline is unknown.
+    /// Returns whether a program or a statement computes with the time, for example to derive a key
+    /// or a number from it, or to make a comparison whose deadline Rowlock cannot derive. A pause
+    /// of any length may then change the outcome, and not only one that passes a known deadline.
     pub(crate) fn is_time_measured(&self) -> bool {
         let statements = self.db.usage_summary().time_uses;
         let measures = |program: &TimeUse| {
@@ -114,7 +128,10 @@ impl GlobalState {
         self.time_use(process).timeouts.contains(&wake.wait)
     }
 
-    /// Returns whether the timer of a program can fire now. It overtakes a reply only during a pause.
+    /// Returns whether the timer of a program can fire now. If the program has no request that
+    /// could complete, the timer only needs to be due. Otherwise it would fire before a reply
+    /// arrives. That is allowed only at exactly its due time, while the program is paused, and if
+    /// the program is known to handle such a timeout instead of failing.
     pub(super) fn may_wake(&self, process: usize, wake: Wake) -> bool {
         let now = self.program_time(process);
         if self.outstanding(process).next().is_none() {
@@ -123,13 +140,17 @@ impl GlobalState {
         wake.due == now && self.pause(process).is_paused() && self.is_timeout_of(process, wake)
     }
 
-    /// Returns the timer of a program, if this request is that timer and would overtake a reply.
+    /// Returns the timer of a program if `request` is the wait for that timer, and the program also
+    /// has a request that could complete. Firing the timer first then acts as a client-side
+    /// timeout.
     fn timeout_of(&self, process: usize, request: u32) -> Option<Wake> {
         let (id, wake) = self.wake_of(process)?;
         (id == request && self.outstanding(process).next().is_some()).then_some(wake)
     }
 
-    /// Returns whether performing this request of a process departs from the default order.
+    /// Returns whether performing `request` now counts as a delay. By default, an external
+    /// program's oldest request that can complete is performed first, and performing another one is
+    /// a delay. Timers, nondeterministic choices and incoming HTTP requests never count.
     fn is_delay(&self, process: usize, request: u32) -> bool {
         let node = self.node(process);
         if node.sole_request == Some(request) || !self.config.actors[process].is_external {
@@ -142,7 +163,8 @@ impl GlobalState {
                 Action::Local(ClientAction::Choose(_) | ClientAction::Receive(_)) | Action::Wake(_)
             )
         };
-        // The program has already done these things when it sends its other requests.
+        // A program has already made its nondeterministic choices and reported its events by the
+        // time that it sends its other requests, so these come first in the default order.
         let is_past = |pending: &Pending| {
             let action = &pending.action;
             matches!(
@@ -155,7 +177,8 @@ impl GlobalState {
             && node.find(request).is_some_and(|(_, p)| !is_free(p))
     }
 
-    /// Returns whether `cost` more delays are within the bound, and records if they are not.
+    /// Returns whether the run may use `cost` more delays. If not, records in `has_more_delays`
+    /// that the bound has limited the search.
     fn can_afford(&mut self, cost: u32) -> bool {
         let can_afford = cost <= self.state.budget.delays;
         self.findings.has_more_delays |= !can_afford;
@@ -171,13 +194,16 @@ impl GlobalState {
         match choice {
             Choice::Step(_, request) if self.timeout_of(process, request.0).is_some() => true,
             Choice::Step(..) if pause.is_held() => false,
-            // Only a program that measures its time can tell a slow first step from a late start.
+            // A program that is paused before its first step can either take that step late or
+            // start afresh now. The two differ only if it measures elapsed time, so otherwise only
+            // the late start is explored.
             Choice::Step(..) if pause.is_paused() && self.late_start(process).is_some() => {
                 self.time_use(process).measures_time
             }
             Choice::Step(_, request) if self.is_delay(process, request.0) => self.can_afford(1),
             Choice::LoseConnection(_, request, _) if self.is_delay(process, request.0) => false,
-            // A fault during a pause has the effect of one at its start.
+            // A fault during a pause has the same effect as one just before the pause, which is
+            // explored anyway.
             Choice::Crash(_)
             | Choice::Kill(_)
             | Choice::LoseConnection(..)
@@ -186,8 +212,10 @@ impl GlobalState {
         }
     }
 
-    /// Reduces the choices from `out[start]` on to those within the bound on delays, and appends the
-    /// late starts. Returns the advance of the clock that the programs allow, if any.
+    /// Removes the choices from `out[start..]` that the bound on delays or a current pause rules
+    /// out. Appends a late start for each paused program that has not taken its first step and may
+    /// resume. Returns the next clock advance that the programs' timers and pauses allow, if there
+    /// is one.
     #[inline(never)]
     pub(super) fn bound_delays(&mut self, out: &mut Vec<Choice>, start: usize) -> Option<Choice> {
         let pausing = self.processes_to_pause(&out[start..]);
@@ -200,9 +228,13 @@ impl GlobalState {
         self.affordable_advance(&pausing?)
     }
 
-    /// Moves the steps of the only program that is about to report an event to the end of `choices`,
-    /// if it is or can be paused. The loss of a lease shows when two are about to, and a depth-first
-    /// search would otherwise try every later pause and every earlier resumption first.
+    /// A heuristic for the order of exploration. If exactly one program is about to report an
+    /// event, such as "job handled", and it is paused or can still be paused, moves its choices to
+    /// the end of `choices`.
+    ///
+    /// An expired lease shows up as two programs that report the same event. Holding back the first
+    /// one reaches that state quickly. A depth-first search would otherwise first try every later
+    /// pause and every earlier end of the pause.
     #[inline(never)]
     pub(super) fn postpone_event(&self, choices: &mut [Choice]) {
         let is_report = |p: &Pending| matches!(p.action, Action::Local(ClientAction::Report(_)));
@@ -225,10 +257,12 @@ impl GlobalState {
         self.can_afford(cost).then_some(Choice::Advance(by))
     }
 
-    /// Returns the processes that would begin a pause if time passed although `enabled` could happen,
-    /// or `None` if time cannot pass.
+    /// Returns the processes that would have to be paused for the clock to advance now, because
+    /// they have a step among the `enabled` choices and are not paused yet. Returns `None` if the
+    /// clock may not advance, for example because the server can resume a statement.
     fn processes_to_pause(&self, enabled: &[Choice]) -> Option<Vec<usize>> {
-        // The steps that a cut-off process would have taken in that time are unknown.
+        // If Rowlock has stopped following a program, it is unknown what that program would do
+        // while the time passes.
         if (0..self.state.processes.len()).any(|process| self.is_cut_off(process)) {
             return None;
         }
@@ -239,7 +273,8 @@ impl GlobalState {
             };
             let process = usize::from(process);
             let action = self.node(process).find(request).map(|(_, p)| &p.action);
-            // A request may arrive at any time while a server's other requests are asleep.
+            // While an HTTP server waits for a timer, its next HTTP request may arrive before or
+            // after that timer. Letting time pass first therefore does not pause the server.
             let is_optional = matches!(action, Some(Action::Local(ClientAction::Receive(_))))
                 && self.wake_of(process).is_some();
             if is_optional || self.pause(process).is_paused() || pausing.contains(&process) {
@@ -253,8 +288,10 @@ impl GlobalState {
         Some(pausing)
     }
 
-    /// Returns the number of delays for pausing these processes. Those that have not started can
-    /// start later at no further cost, so that one delay lets another instance take over a lease.
+    /// Returns the number of delays that pausing these processes counts as: one for each process
+    /// that has taken a step, and at least one unless the list is empty. Processes that have not
+    /// started add nothing, so one delay is enough to pause a worker until its lease expires and to
+    /// start a second worker afterward.
     fn cost_of_pausing(&self, pausing: &[usize]) -> u32 {
         let started = pausing
             .iter()
@@ -262,7 +299,12 @@ impl GlobalState {
         (started.count() as u32).max(u32::from(!pausing.is_empty()))
     }
 
-    /// Returns the time until the first timer that matters once the processes in `pausing` are paused too.
+    /// Returns the microseconds until the next timer of a program at which the clock must stop,
+    /// assuming that the processes in `pausing` are paused too.
+    ///
+    /// If no process is paused, that is the earliest future timer. Otherwise some timers are
+    /// skipped: those marked `may_be_late`, those of a paused program that awaits no reply, and
+    /// those of a program that awaits a reply unless it is known to handle them as timeouts.
     fn next_timer(&self, pausing: &[usize]) -> Option<i64> {
         let has_pause = self.has_pause() || !pausing.is_empty();
         let wait = |process: usize| {
@@ -273,7 +315,8 @@ impl GlobalState {
             let matters = match () {
                 () if !has_pause => true,
                 () if wake.may_be_late => false,
-                // The timers of pools and frameworks are not worth a pause.
+                // While a program awaits a reply, only its timeouts matter. Its other timers, such
+                // as those of pools and frameworks, do not justify a pause.
                 () if awaits_reply => self.is_timeout_of(process, wake),
                 () => !is_paused,
             };
@@ -282,8 +325,10 @@ impl GlobalState {
         (0..self.state.processes.len()).filter_map(wait).min()
     }
 
-    /// Returns the next advance of the clock once the processes in `pausing` are paused too. It is a
-    /// multiple of the grid, so that no sleep is shorter than it should be.
+    /// Returns the length in microseconds of the next clock advance and the reason why it ends
+    /// there, assuming that the processes in `pausing` are paused too. The length is a multiple of
+    /// `TIME_GRID`, because a program sees only rounded times, and one of its sleeps could
+    /// otherwise appear too short.
     fn next_target(&mut self, pausing: &[usize]) -> Option<(i64, Target)> {
         let pauses = self.state.processes.iter().map(|process| process.pause);
         let max_delay = self.max_delay_micros();
@@ -301,7 +346,8 @@ impl GlobalState {
             None => stops.iter().copied().find(|by| self.ends_a_wait(*by)),
         };
         match (deadline, timer) {
-            // Any statement can be made to fail that way, so it would say nothing about the programs.
+            // A long enough pause makes any blocked statement exceed the server's default timeout,
+            // so that failure would not reveal a bug in the programs.
             (Some(by), _) if limit.is_some() && self.reaches_default_timeout(by) => None,
             (Some(by), _) => Some((by, Target::Deadline)),
             (_, Some(wait)) if limit.is_none_or(|limit| wait < limit) => {
@@ -314,7 +360,8 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether a pause is extended to its greatest length, in case it matters at an unknown time.
+    /// Returns whether the search also pauses a process for the longest time allowed. It does so if
+    /// some code computes with the time, because that code may have a deadline that is not known.
     fn tries_longest_pause(&self) -> bool {
         self.config.has_longest_pauses && self.is_time_measured()
     }
@@ -329,8 +376,13 @@ impl GlobalState {
         self.db.next_timeout().is_none_or(|at| at > end) && self.has_overdue_statement(end)
     }
 
-    /// Returns the ascending advances of up to `horizon` that pass a deadline, if they matter because
-    /// a process is paused or a statement waits. `limit` is the time that the longest pause has left.
+    /// Returns the lengths of the clock advances that end just after a deadline, such as the end of
+    /// a lease or a server timeout, in microseconds and in ascending order. Only deadlines less
+    /// than `horizon` from now are included.
+    ///
+    /// `limit` is the time until the first paused process must resume, or `None` if no process is
+    /// paused. Deadlines other than timeouts count only while a process is paused or a statement
+    /// waits.
     fn stops(&mut self, horizon: i64, limit: Option<i64>) -> Vec<i64> {
         let now = self.db.now_micros();
         let mut stops = Vec::new();
@@ -339,11 +391,14 @@ impl GlobalState {
         }
         if let Some(limit) = limit.filter(|_| self.is_time_measured()) {
             if self.db.usage_summary().time_uses.inspects_clock {
-                // A clock experiment reports the first millisecond after a change.
+                // A clock experiment reports the first millisecond after a deadline. Subtract it,
+                // because every stop is moved past its deadline below.
                 let found = self.deadlines_by_experiment();
                 stops.extend(found.into_iter().map(|at| at - MARGIN_MICROS));
             }
-            // A program that rounds its clock to seconds needs one more to see a deadline pass.
+            // Each of a program's known time limits counts from the start of the oldest pause. Add
+            // a second, which a program that rounds its clock to seconds needs to see the limit
+            // pass.
             let since = now + limit - self.max_delay_micros() + 1_000_000 - MARGIN_MICROS;
             let lengths = self
                 .config
@@ -352,7 +407,8 @@ impl GlobalState {
                 .flat_map(|time_use| &time_use.limits);
             stops.extend(lengths.map(|micros| since + micros));
         }
-        // A time that has just been stored is no sign of a lease.
+        // Skip deadlines very close to now. They come from timestamps that have just been stored,
+        // such as `updated_at = now()`, and not from leases.
         let first = if limit.is_some() && !self.tries_longest_pause() {
             now + 2 * TIME_GRID
         } else {
@@ -374,8 +430,11 @@ impl GlobalState {
             && !self.server_events_at(self.db.now_micros() + by).is_empty()
     }
 
-    /// Accounts for an advance by `by` in the pauses. Returns whether
-    /// it is one that the programs allow, which needs neither a sleep of a script nor clock budget.
+    /// Updates the pauses and the remaining delays for a clock advance of `by` microseconds:
+    /// processes that could have run begin a pause, and existing pauses have less time left.
+    ///
+    /// Returns whether the advance is one that the timers and pauses of external programs allow.
+    /// Such an advance does not count against `Bounds::clock`. Any other advance begins no pause.
     pub(super) fn pass_time(&mut self, by: i64) -> bool {
         self.learned.learn(Fact::Slept);
         let mut enabled = Vec::new();
@@ -387,7 +446,8 @@ impl GlobalState {
         let mut pausing = pausing.unwrap_or_default();
         let cost = self.cost_of_pausing(&pausing);
         let mut budget = self.state.budget;
-        // A schedule that is replayed may have any advance.
+        // A replayed schedule may contain an advance that the search would not choose. Attribute it
+        // to the programs too, unless the clock budget or a script's sleep can account for it.
         let is_own = (next.is_some_and(|(next, _)| next == by) && cost <= budget.delays)
             || (budget.clock == 0 && !self.ends_sleep(Choice::Advance(by)));
         let target = next.filter(|_| is_own).map(|(_, target)| target);
@@ -417,8 +477,12 @@ impl GlobalState {
             .any(|process| process.pause.is_paused())
     }
 
-    /// Ends the pause of a process that performs a request, and charges a delay if that is one. A slow
-    /// reply lasts until the program reacts to a timer.
+    /// Updates the pause and the remaining delays before a process performs `request`. The request
+    /// uses up a delay if it is out of the default order.
+    ///
+    /// The request also ends the process's pause, unless it is a timer that fires while a reply is
+    /// outstanding and to which the program does not react. The reply then stays delayed until a
+    /// later timer.
     pub(super) fn begin_step(&mut self, process: usize, request: u32) {
         if self
             .timeout_of(process, request)
@@ -432,8 +496,11 @@ impl GlobalState {
         }
     }
 
-    /// Lets paused processes resume after a step of another one, unless that only repeats itself and
-    /// has left the committed state at the version `committed`.
+    /// Allows the paused processes to resume, now that another process has taken a step.
+    /// `committed` is the version of the committed data before that step.
+    ///
+    /// A step does not count if it has committed nothing, and its process either is paused itself
+    /// or only repeats an earlier step, as in a poll that finds no work.
     pub(super) fn note_progress(&mut self, committed: u64) {
         let Some(acting) = self.effects.process.map(usize::from) else {
             return;

@@ -54,7 +54,8 @@ impl GlobalState {
         let next = tries[trie].advance(node, event, viewer, &mut **db)?;
         self.record_observations(trie, next);
         self.enter(process, next)?;
-        // A script stops at an error that it does not handle, and reports no failure.
+        // A script that gets an unhandled error simply finishes, without reporting a failure.
+        // `enter_node` therefore does not notice that a timeout has stopped it.
         if is_error
             && self.state.processes[process].phase == Phase::Done
             && self.is_after_own_timeout(trie, next)
@@ -64,8 +65,10 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Returns whether the run has reached a server timeout, and the last error of the process at `node`
-    /// is of a kind that timeouts cause. Any other failure is the process's own fault.
+    /// Returns whether a server timeout can explain why the process at `node` has failed or
+    /// stopped. That requires that the run has reached a timeout, and that the process's last error
+    /// is one that timeouts cause, such as a canceled statement. Later "transaction is aborted"
+    /// errors are skipped.
     fn is_after_own_timeout(&self, trie: usize, node: NodeId) -> bool {
         use ErrorClass::{Cancelled, ConnectionLost, Contention, TransactionAborted};
         let mut errors = self.tries[trie].events_before(node).filter_map(error_class);
@@ -76,8 +79,9 @@ impl GlobalState {
             )
     }
 
-    /// Records whether the process read its clock or its name on the way to `node`, and applies
-    /// its clock ticks.
+    /// Records whether the process read its clock or its name in the step that led to `node`,
+    /// because either invalidates some reductions. Also advances the server's clock by the
+    /// microseconds that the process added with `SimHost::tick`.
     pub(super) fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
         let clock = node.reads_clock();
@@ -172,7 +176,9 @@ impl GlobalState {
         }))
     }
 
-    /// Returns the root node of the next round if nothing observable happens between the rounds.
+    /// A shortcut for a process that has finished a round (one call of its step function) at
+    /// `node`. Returns the cached first node of its next round, if the process can go there
+    /// directly because no monitor, bound, timer or session is affected in between.
     fn next_round(&mut self, process: usize, node: NodeId) -> Result<Option<NodeId>, PathAbort> {
         let trie = &self.tries[self.config.actors[process].trie];
         let found = trie.node(node);
@@ -320,7 +326,8 @@ impl GlobalState {
         }
         if timers.iter().any(|timer| timer.due > now) {
             self.learned.learn(Fact::Slept);
-            // An external program sleeps only after it has been cut off, and then never wakes up.
+            // The only sleep of an external program is the endless one that marks a run which
+            // Rowlock has stopped following. The bound on sleeps does not apply to it.
             self.findings.has_sleep |= timers.iter().any(|timer| {
                 timer.due > now && !self.config.actors[usize::from(timer.process)].is_external
             });
@@ -329,7 +336,8 @@ impl GlobalState {
         self.set_timers(timers);
     }
 
-    /// Replaces lost harness sessions before the next round, as a connection pool would.
+    /// Reopens each of the sessions that a process starts a round with, if it has been lost or
+    /// closed, as a connection pool would.
     fn reconnect(&mut self, process: usize) -> Result<(), PathAbort> {
         for local in 0..self.config.actors[process].sessions as u16 {
             let conn = self.find_connection(process, local);
@@ -342,7 +350,9 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Renumbers the sessions that the process substituted for its harness sessions.
+    /// Prepares the sessions for the next round. If the process has replaced one of its initial
+    /// sessions with a connection that it opened itself (`SimHost::keep`), that connection takes
+    /// over the number of the replaced one.
     fn replace_sessions(&mut self, process: usize, node: NodeId) {
         for slot in 0..self.config.actors[process].sessions as u16 {
             let trie = &self.tries[self.config.actors[process].trie];
@@ -361,7 +371,8 @@ impl GlobalState {
         }
     }
 
-    /// Runs the checks of a process that may have finished.
+    /// Checks that a process has released all its resources, if it has finished and the guarantee
+    /// `no leak` is enabled.
     fn check_finished(&self, process: usize) -> Result<(), PathAbort> {
         if self.config.no_leak && self.state.processes[process].phase == Phase::Done {
             self.step_checks.check_leaks(self, process)?;

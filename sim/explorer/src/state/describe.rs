@@ -57,7 +57,8 @@ impl GlobalState {
         described.unwrap_or_else(|| self.describe(choice))
     }
 
-    /// Describes the pending request `at` of a node, if it is a statement.
+    /// Describes the pending request at index `at` of a trie node by its step, its process and its
+    /// SQL. Returns `None` if the request has no SQL.
     pub(crate) fn describe_request(
         &self,
         process: usize,

@@ -45,19 +45,24 @@ pub(crate) enum Phase {
 pub(crate) struct ProcessState {
     pub(crate) node: NodeId,
     pub(crate) phase: Phase,
-    /// The number of rounds started. Counted only if rounds are bounded.
+    /// The number of times that the process has begun another round, that is, another call of its
+    /// step function. Counted only if `Bounds::rounds` limits the rounds.
     pub(crate) rounds: u32,
-    /// The number of its sleeps that have ended, up to the bound.
+    /// The number of sleeps that the process has finished. Counting stops at `Bounds::sleeps`.
     pub(crate) sleeps: u32,
-    /// For each of [`Actor::signals`], the number of occurrences that the process has not consumed,
-    /// packed into one word.
+    /// For each signal that the process can wait for ([`Actor::signals`]), how often it has been
+    /// sent and not yet consumed by this process. The counters are packed into one word, with four
+    /// bits each.
     pub(crate) signals: u32,
-    /// Whether it is paused while the clock advances. See [`super::delays`].
+    /// Whether the process is stalled while the clock advances, as in a long garbage collection.
+    /// See [`super::delays`].
     pub(crate) pause: Pause,
-    /// The digest of its part of the outcome, or 0 if it has none. See [`super::outcome`].
+    /// The hash of the process's `Tally`, which records its events, answers and writes for the
+    /// `no race` check, or 0 if nothing has been recorded. See [`super::outcome`].
     pub(crate) tally: u64,
-    /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
-    /// because every state reads it.
+    /// The id of the process's only pending request, if that is a statement on its first session.
+    /// This is a copy of [`Node::sole_request`](super::trie::Node::sole_request), cached because
+    /// the search reads it in every state.
     pub(crate) sole_request: Option<u32>,
 }
 
@@ -70,7 +75,9 @@ pub(crate) enum ClientState {
     Lost,
     /// The client closed the connection or crashed.
     Closed,
-    /// The client has not opened it yet. See [`GlobalState::reserved_connection`].
+    /// The session exists on the server, but the client has not opened the connection yet. Sessions
+    /// are created in advance so that their numbers do not depend on the order in which programs
+    /// connect. See [`GlobalState::reserved_connection`].
     Reserved,
 }
 
@@ -103,7 +110,8 @@ pub(crate) struct Timer {
     pub(crate) due: i64,
 }
 
-/// The remaining budgets for faults, clock advances, preemptions and delays.
+/// The numbers of faults, clock advances, preemptions and delays that the current run may still
+/// use. The last two fields instead record the server timeouts that it has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -113,9 +121,11 @@ pub(crate) struct Budget {
     pub(crate) cancels: u32,
     pub(crate) preemptions: u32,
     pub(crate) delays: u32,
-    /// The number of server timeouts that the run has reached so far without the clock budget.
+    /// The number of times that the clock has advanced to a server timeout, such as `lock_timeout`,
+    /// although the user has not allowed clock advances. See [`super::sleeps`].
     pub(crate) timeouts: u32,
-    /// Whether a process has failed after such a timeout.
+    /// Whether a process has failed or stopped on the error of a timeout that `timeouts` counts.
+    /// The end of such a run is not checked, because a timeout can make any process fail.
     pub(crate) has_given_up: bool,
 }
 
@@ -153,7 +163,7 @@ pub(crate) struct GlobalMark {
     history: usize,
 }
 
-/// The reason why a path is aborted.
+/// The reason why the search cannot continue the current run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathAbort {
     /// A property is violated.
@@ -170,7 +180,8 @@ pub(crate) enum PathAbort {
 }
 
 impl PathAbort {
-    /// Creates an abort for a violation that the judge has no part in.
+    /// Creates an abort for the violation of a property. The `no race` check does not use this
+    /// function, because it supplies a more detailed `finding` of its own.
     pub(crate) fn violation(property: Property, detail: String) -> PathAbort {
         let kind = match property {
             Property::Stuck => Some(FindingKind::Stuck),
@@ -219,16 +230,20 @@ impl From<ExploreError> for PathAbort {
     }
 }
 
-/// The decisions that a step needs before it can end. Apart from monitors, this is the only way in
-/// which the state calls the properties. A step in which none of these events occurs makes no call.
+/// The property checks that must run during a step, when a process fails or finishes, or when a
+/// transaction ends. Apart from monitors, this trait is the only way in which the `state` module
+/// calls the `property` module.
 pub(crate) trait StepChecks {
-    /// Returns whether the failure of a process is its answer, which is judged when the run ends.
+    /// Returns whether the failure of a process is a result that the `no race` check evaluates when
+    /// the run ends, such as a program's exit status. Otherwise the failure is a violation at once.
     fn is_answer(&self, global: &GlobalState, process: usize) -> bool;
 
-    /// Checks a process that has just finished, if [`Config::no_leak`] is set.
+    /// Checks that a process that has just finished has released all its resources, such as locks.
+    /// Called only if [`Config::no_leak`] is set.
     fn check_leaks(&self, global: &GlobalState, process: usize) -> Result<(), PathAbort>;
 
-    /// Checks [`State::history`] after a transaction has ended.
+    /// Checks the recorded reads and writes ([`State::history`]) for isolation anomalies. Called
+    /// after a transaction has ended.
     fn check_history(&self, global: &mut GlobalState) -> Result<(), PathAbort>;
 }
 
@@ -237,17 +252,19 @@ pub(crate) trait StepChecks {
 pub(crate) struct StepEffects {
     pub(crate) process: Option<u8>,
     pub(crate) session: Option<u8>,
-    /// The node and index of the request that was sent or completed.
+    /// The request that was sent or completed, as the trie node at which the process was, and the
+    /// index among that node's pending requests.
     pub(crate) request: Option<(NodeId, usize)>,
     pub(crate) response: Option<Response>,
     pub(crate) waits: bool,
     pub(crate) pauses: bool,
-    /// Nodes that processes entered.
+    /// The trie nodes that processes moved to during the step, each with the index of its process.
     pub(crate) entered: Vec<(u8, NodeId)>,
     pub(crate) finished: bool,
 }
 
-/// The whole system, and what a search keeps about it. Undo restores only `db` and `state`.
+/// The simulated server and its clients, together with the configuration, statistics and caches of
+/// the search. Backtracking restores only `db` and `state`.
 pub(crate) struct GlobalState {
     pub(crate) db: BoxedEngine,
     pub(crate) state: State,
@@ -256,23 +273,27 @@ pub(crate) struct GlobalState {
     pub(crate) learned: Learned,
     pub(crate) findings: Findings,
     pub(super) step_checks: &'static dyn StepChecks,
-    /// The facts about outcomes, if `no race` is checked.
+    /// The data for comparing the outcome of a run with those of running the processes one after
+    /// another. Present only if the guarantee `no race` is checked.
     pub(crate) race: Option<Box<OutcomeTracker>>,
 
-    // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
+    // Tables and caches. Each thread of a parallel search has its own, and numbers their entries
+    // differently. A fingerprint must therefore never contain the id of an entry.
     pub(crate) tries: Vec<Trie>,
     pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
-    /// The delayed requests, by digest.
+    /// The statements that reach the server only after their client has received a connection
+    /// error, keyed by their hash.
     pub(crate) late_requests: FxHashMap<u64, Request>,
-    /// The number of renamings that symmetry reduction has created, over all searches.
+    /// The number of renamings (permutations of session ids and process names) that symmetry
+    /// reduction has created, over all searches. It gives each renaming a unique number.
     pub(crate) renamings: Cell<u32>,
     pub(super) clock_experiments: ClockExperimentCache,
-    /// A cached time and its term of the fingerprint.
+    /// The time that was last hashed, and the value that it adds to the fingerprint.
     now_hash: (i64, u128),
 
     // Buffers for the current step.
     pub(crate) effects: StepEffects,
-    /// The explorer objects that the last choice accessed.
+    /// The ids of the objects outside the server (`ExplorerObject`) that the last choice accessed.
     pub(crate) touched: Vec<u64>,
     pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
     /// The trace events of the last step.
@@ -302,7 +323,7 @@ pub(crate) struct State {
     /// index, it is a term of the total hash.
     pub(crate) process_hashes: Vec<u128>,
     factors: Vec<u128>,
-    /// Each connection's term of the total hash.
+    /// The hash of each connection. The total `hash` is a sum that includes these.
     connection_hashes: Vec<u128>,
     journal: Vec<JournalEntry>,
     old_processes: Vec<UndoEntry<ProcessState>>,
@@ -461,7 +482,8 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Returns the first node of a process that starts now.
+    /// Returns the trie node that represents the initial state of a process that starts at the
+    /// current time.
     pub(super) fn root(&mut self, process: usize) -> Result<NodeId, PathAbort> {
         let context = self.poll_context(process);
         let trie = self.config.actors[process].trie;
@@ -501,8 +523,8 @@ impl GlobalState {
         }
     }
 
-    /// Returns the connection that a process knows by the index `local`. This is the newest match,
-    /// since lost harness sessions are replaced.
+    /// Returns the index of the connection that a process calls its session number `local`. A lost
+    /// session is replaced by a new one with the same `local`, so this returns the newest match.
     #[inline]
     pub(crate) fn find_connection(&self, process: usize, local: u16) -> usize {
         if local == 0 && self.has_one_session_each() {
@@ -639,8 +661,9 @@ impl GlobalState {
         }
     }
 
-    /// Returns a number that changes whenever a step reveals something that invalidates earlier
-    /// fingerprints, footprints or lists of choices.
+    /// Returns a number that changes whenever a step disproves an assumption of the search, for
+    /// example that no process reads its clock. Fingerprints, footprints and lists of choices that
+    /// were computed before the change are no longer valid.
     #[inline]
     pub(crate) fn rules_version(&self) -> u64 {
         let adds_stops = |fact| u64::from(self.config.has_clock_budget && self.learned.knows(fact));
@@ -648,9 +671,12 @@ impl GlobalState {
         4 * version + 2 * adds_stops(Fact::Slept) + adds_stops(Fact::ClockObserved)
     }
 
-    /// Returns the number of kinds of state that statements have observed. If it grows during a run,
-    /// the run may have lacked data that the server did not track yet, so its failure proves nothing.
-    /// It also grows if the run could not be judged, because serial runs are missing.
+    /// Returns a counter that grows whenever a statement reads server state that the simulator
+    /// tracks only on demand, such as `pg_locks`. If it grows during a run, that run may have seen
+    /// incomplete data, so a failure in it proves nothing.
+    ///
+    /// It also grows whenever the `no race` check cannot evaluate a run yet, because it first needs
+    /// further serial runs to compare it with.
     pub(crate) fn observation_count(&self) -> usize {
         self.db.observations().len() + self.jump_requests()
     }
@@ -667,7 +693,8 @@ impl GlobalState {
         tolerated.any(|known| known.covers(finding))
     }
 
-    /// Returns the fingerprint of the global state.
+    /// Returns the fingerprint of the global state: a hash of the server, the processes and the
+    /// time, by which a search recognizes a state that it has visited.
     #[inline(always)]
     pub(crate) fn fingerprint(&mut self) -> u128 {
         debug_assert!(
@@ -711,8 +738,9 @@ impl GlobalState {
         self.config.one_session_each && self.state.connections.len() == self.config.actors.len()
     }
 
-    /// Combines a server fingerprint with the rest of the state, under a renumbering of processes
-    /// and connections.
+    /// Returns the fingerprint that the state would have if its processes and connections were
+    /// renumbered, for symmetry reduction. `process` and `conn` map each old index to the new one,
+    /// and `server` is the server's fingerprint under the same renumbering.
     pub(crate) fn combine_permuted(&mut self, server: u128, process: &[u8], conn: &[u8]) -> u128 {
         let now = self.db.now_micros();
         let hashed_time = self.hashed_time(now);
@@ -747,7 +775,8 @@ impl GlobalState {
                 ..*state
             };
             if one_session_each {
-                // Open connections are interchangeable, so only the others need adjusting.
+                // Permuting idle open connections leaves the sum of their hashes unchanged, so only
+                // a connection in another state needs a correction.
                 let open = |at: usize| Connection::open(at, 0);
                 if *state != open(at) {
                     sum = sum.wrapping_sub(self.state.connection_hashes[at]);
@@ -790,7 +819,7 @@ impl GlobalState {
         self.state.hash = self.monitor_hashes().fold(sum, u128::wrapping_add);
     }
 
-    /// Returns each monitor's term of the hash.
+    /// Returns the value that each monitor's current state adds to the hash of the global state.
     pub(crate) fn monitor_hashes(&self) -> impl Iterator<Item = u128> {
         (0..self.monitors.len()).map(|at| self.monitor_hash(at))
     }
@@ -802,14 +831,16 @@ impl GlobalState {
         digest.wrapping_mul(mix(MONITOR, at as u64, 0) | 1)
     }
 
-    /// Returns the digest of a process's history, or 0 if the process has ended.
+    /// Returns the hash of a process's history (the inputs that it has received in its current
+    /// round), or 0 if the process has ended.
     #[inline(always)]
     pub(crate) fn history_digest(&self, process: usize) -> u128 {
         let trie = &self.tries[self.config.actors[process].trie];
         trie.digests.get(self.state.processes[process].node.0)
     }
 
-    /// Replaces one term of the hash.
+    /// Replaces `old` with `new` in the hash of the state, which is a sum of the hashes of its
+    /// parts.
     #[inline]
     fn rehash(&mut self, old: u128, new: u128) {
         self.state.hash = self.state.hash.wrapping_sub(old).wrapping_add(new);
@@ -928,7 +959,8 @@ impl Connection {
 }
 
 impl Budget {
-    /// Sums each count times a random factor, so that spending one unit is a subtraction.
+    /// Hashes the budgets as the sum of each count times its own pseudorandom factor. Using one
+    /// unit of a budget therefore lowers the hash by a constant.
     #[inline(always)]
     fn hash(&self) -> u128 {
         let counts = [
@@ -964,7 +996,8 @@ pub(crate) fn open_session(
     set_up_session(db, actor, session)
 }
 
-/// Like [`open_session`], in the place of a terminated session of an external program.
+/// Like [`open_session`], but reuses the id `session` of a terminated session of an external
+/// program.
 pub(super) fn reopen_session(
     db: &mut BoxedEngine,
     actor: &Actor,

@@ -185,7 +185,8 @@ impl StateGraph {
         processes: usize,
     ) -> Vec<Choice> {
         let states = self.state_count();
-        // A search node includes the process that ran last, unless that takes too much memory.
+        // To count context switches, the shortest-path search runs over pairs of a state and the
+        // process that ran last. If that would take too much memory, it ignores context switches.
         let actors = match states.saturating_mul(processes + 1) {
             nodes if nodes <= NODES_MAX => processes + 1,
             _ => 1,
@@ -225,13 +226,16 @@ const FAULTS: u32 = 96;
 struct PathSearch<'a, F> {
     graph: &'a StateGraph,
     process_of: &'a F,
-    /// The number of distinct values for the process that ran last. The highest value means none.
+    /// The number of values that "the process that ran last" can take: one per process, and a
+    /// highest value that means none. It is 1 if context switches are not counted.
     actors: usize,
     overtakes: Vec<bool>,
 }
 
 impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
-    /// Returns the running process after a choice, or `None` if the choice does not determine it.
+    /// Returns the process that counts as running after a choice, for counting context switches.
+    /// Returns `None` if the choice leaves that unchanged, as a clock advance or a server event
+    /// does.
     fn running_process(&self, choice: Choice) -> Option<usize> {
         match choice.uninterrupted() {
             Choice::Step(..)
@@ -317,7 +321,8 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
                     fits.then_some((choice, to, next))
                 })
                 .min_by_key(|(choice, ..)| match *choice {
-                    // A later point leaves less of the statement for a real server to hold back.
+                    // Prefer the latest preemption point. A replay on a real server then has to
+                    // hold back a smaller part of the statement.
                     Choice::Preempt(run, point) => (Choice::from(run), Some(Reverse(point))),
                     choice => (choice, None),
                 });

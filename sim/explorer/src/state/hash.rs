@@ -34,14 +34,16 @@ pub(crate) fn digest_of(value: &impl Hash) -> u128 {
     digest.finish128()
 }
 
-/// The digests of interned values, by id. An id depends on the order in which a search meets the
-/// values, so a fingerprint contains the digest instead.
+/// The digests (hashes of the contents) of interned values, indexed by id. An id depends on the
+/// order in which a search encounters the values, which differs between threads. A fingerprint
+/// therefore contains the digest instead of the id.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     list: Vec<u128>,
     used: FxHashSet<u128>,
-    /// Whether two values had the same digest, as they may if `Hash` ignores a field that `Eq`
-    /// compares. The later one then got another digest, which does depend on the order.
+    /// Whether two different values have had the same digest, which can happen if `Hash` ignores a
+    /// field that `Eq` compares. The later value was then given a substitute digest, so the digests
+    /// depend on the order in which the values were encountered.
     pub(crate) has_collision: bool,
 }
 

@@ -43,9 +43,13 @@ pub(crate) struct Transaction {
     /// The sequence number among the transactions of its session.
     pub(crate) number: u32,
     pub(crate) status: TransactionStatus,
-    /// Maps each (chain, version) that it read to the event of the read.
+    /// Maps each row version that the transaction has read to the number of the step that first
+    /// read it. A version is identified by its index in `HistoryState::chains` and its index within
+    /// that chain.
     pub(crate) reads: BTreeMap<(usize, usize), u32>,
-    /// The later reads of those versions. They add no dependency, so a search leaves this empty.
+    /// The further reads of the versions in `reads`, each with the number of its step. They add no
+    /// dependency, so they are recorded only when a counterexample is explained, and not during a
+    /// search.
     pub(crate) rereads: Vec<((usize, usize), u32)>,
     pub(crate) scans: Vec<Scan>,
 }
@@ -57,7 +61,9 @@ pub(crate) struct Scan {
     pub(crate) condition: ScanPredicate,
     /// The number of writing commits that are visible to the scan.
     pub(crate) visible_commits: u32,
-    /// Per-chain overrides of `visible_commits`. `None` means that the scan skipped the row.
+    /// The rows for which `visible_commits` does not apply, by their index in
+    /// `HistoryState::chains`. `Some` has the number of commits that were visible when the scan
+    /// rechecked the row. `None` means that `SKIP LOCKED` skipped it.
     pub(crate) overrides: BTreeMap<usize, Option<u32>>,
     pub(crate) sees_uncommitted: bool,
     pub(crate) event: u32,
@@ -67,7 +73,8 @@ pub(crate) struct Scan {
 #[derive(Clone, Debug)]
 pub(crate) struct VersionChain {
     pub(crate) table: u32,
-    /// An identifier that does not depend on the path taken.
+    /// An identifier of the row that is the same in every order of the steps, unlike the index of
+    /// its chain.
     id: u128,
     pub(crate) versions: Vec<Version>,
 }
@@ -84,7 +91,7 @@ pub(crate) struct Version {
     pub(crate) event: u32,
 }
 
-/// The reads and writes of one path.
+/// The transactions of one run, with the row versions that they read and wrote.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryState {
     pub(crate) transactions: Vec<Transaction>,
@@ -101,8 +108,8 @@ pub(crate) struct HistoryState {
 struct InitialVersions(FxHashMap<(u32, Row), Vec<Row>>);
 
 impl InitialVersions {
-    /// Returns the chain id for an initial version. Equal rows are numbered in order of first
-    /// encounter.
+    /// Returns a `VersionChain::id` for a row that existed before the run. Rows with equal contents
+    /// are distinguished by the order in which the search first encountered them.
     fn chain_id(&mut self, table: u32, row: &Row) -> u128 {
         let equal = self.0.entry((table, Row::clone(row))).or_default();
         let nth = equal.iter().position(|other| is_same_version(other, row));
@@ -122,23 +129,27 @@ struct TraceContext<'a> {
     initial: &'a mut InitialVersions,
     /// The server session id of the first connection.
     base: u8,
-    /// The chains that `SKIP LOCKED` skipped.
+    /// The rows that `SKIP LOCKED` has skipped in this step, as indexes into
+    /// `HistoryState::chains`.
     skipped: Vec<usize>,
-    /// Whether the history serves an explanation, as opposed to checking guarantees.
+    /// Whether the history is recorded in order to explain a counterexample, instead of checking
+    /// for anomalies.
     explains: bool,
 }
 
 /// The history of the current path, with undo support.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// The anomalies to look for. Without any, the history serves an explanation.
+    /// The isolation anomalies to check for. If this is empty, the history is recorded only to
+    /// explain a counterexample.
     pub(crate) guarantees: Vec<Guarantee>,
     state: Rc<HistoryState>,
     undo_stack: Vec<Rc<HistoryState>>,
     hash: u128,
     hashes: Vec<u128>,
     initial: InitialVersions,
-    /// The events of the most recently found cycle.
+    /// The numbers of the steps whose reads and writes form the most recently found dependency
+    /// cycle.
     pub(crate) cycle_events: Vec<usize>,
 }
 
@@ -386,7 +397,9 @@ impl HistoryState {
         false
     }
 
-    /// Returns the chain and version of a row image, creating a new chain if the image is unknown.
+    /// Returns the position of a row version, as an index into `chains` and an index into that
+    /// chain's versions. An unknown version must have existed before the run, and starts a new
+    /// chain.
     fn find(&mut self, table: u32, row: &Row, context: &mut TraceContext<'_>) -> (usize, usize) {
         let is_match = |v: &Version| {
             v.row
@@ -413,7 +426,8 @@ impl HistoryState {
         (self.chains.len() - 1, 0)
     }
 
-    /// Returns an identifier for a transaction that does not depend on the path taken.
+    /// Returns an identifier for a transaction that is the same in every order of the steps: its
+    /// connection, and its number among the transactions of that connection.
     fn transaction_key(&self, at: Option<usize>) -> (usize, u32) {
         at.map_or((usize::MAX, 0), |at| {
             let transaction = &self.transactions[at];

@@ -1,27 +1,32 @@
-//! What a search accumulates, and undo does not forget.
+//! The information that a search accumulates over all runs, and keeps when it backtracks.
 //!
-//! The types differ in how the threads of a parallel search combine them. Each thread must know all
-//! that is [`Learned`] while it searches. [`Findings`] and [`Counters`] are merged at the end.
+//! The three types differ in how the threads of a parallel search combine them. [`Learned`] affects
+//! the search itself, so each thread must receive what the others learn while it searches.
+//! [`Findings`] and [`Counters`] are only merged at the end.
 
 use rowlock_engine::discovery;
 
 /// Something that a search assumes never happens, until a step shows that it does.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fact {
-    /// An error has named sessions, which rules out symmetry reduction.
+    /// A process has received an error message that names sessions, as that of a deadlock does.
+    /// Identical processes are then distinguishable, which rules out symmetry reduction.
     IdentityObserved,
     /// A process has read its name or drawn a random number.
     NameObserved,
-    /// A monitor has seen a name or a generated UUID in an event.
+    /// A process has emitted an event for the monitors that contains a process name or a generated
+    /// UUID. States that differ only in such identifiers can then no longer be merged.
     IdentifierInEvent,
-    /// A process has started a sleep that takes time.
+    /// The clock can advance without counting against `Bounds::clock`, because a process has
+    /// started a sleep of nonzero length, a server timeout can expire, or a program can be paused.
     Slept,
-    /// A process has read its clock, and the server has been informed.
+    /// A process has read its clock. The simulated server has been informed of this, so that its
+    /// fingerprint no longer ignores the absolute time.
     ClockObserved,
 }
 
-/// The facts that steps have revealed. The fields are private, so that every change reaches
-/// [`discovery::record`] and with it the other threads.
+/// The [`Fact`]s that have occurred in any step so far. The field is private so that every change
+/// calls [`discovery::record`], which is how the other threads of a parallel search learn of it.
 #[derive(Debug, Default)]
 pub(crate) struct Learned {
     /// One bit for each [`Fact`].
@@ -46,43 +51,54 @@ impl Learned {
     }
 }
 
-/// Whether something has happened in any execution. No reduction depends on these.
+/// Flags that record whether certain things have happened in any run of the search. They determine
+/// the notes, the scope and whether the verdict is `vacuous`. No reduction depends on them.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// Whether processes have conflicted: one blocked, was aborted, or accessed an object that
     /// another had written on the same path.
     pub(crate) has_contention: bool,
-    /// Whether a preemption has been enabled in some state.
+    /// Whether the search has been able to preempt a statement (interrupt it midway) in some state.
     pub(crate) has_preemption: bool,
-    /// Whether a statement has had a preemption point while the budget allowed a preemption. Unlike
-    /// `has_preemption`, this does not depend on the reductions, and no pass resets it.
+    /// Whether some statement has had a point at which it could be preempted, while the bound still
+    /// allowed a preemption. Unlike `has_preemption`, this is also set if a reduction pruned that
+    /// preemption, and is not reset between the searches with different numbers of preemptions.
     pub(crate) has_preemption_point: bool,
     /// Whether a process other than an external program has started a sleep that takes time.
     pub(crate) has_sleep: bool,
-    /// Whether the clock budget has enabled an advance in some state.
+    /// Whether some state has had an enabled clock advance while `Bounds::clock` still allowed one.
     pub(crate) has_clock_advance: bool,
     /// Whether a process has asked for another round while `Bounds::rounds` limited them.
     pub(crate) has_further_round: bool,
-    /// Whether a clock experiment has found more deadlines than the clock stops at.
+    /// Whether a comparison with the clock changes its result at more times than the search tries,
+    /// as a periodic one does. See `clock_experiment`.
     pub(crate) has_skipped_deadlines: bool,
-    /// Whether a clock experiment has found the end of a window, such as the current hour.
+    /// Whether some process depends on a value that it computes from the clock and that stays the
+    /// same for a span of time (a *window*), such as `date_trunc('hour', now())`.
     pub(crate) has_window: bool,
-    /// Whether the bound on delays has disabled a choice.
+    /// Whether `Bounds::delays` has ruled out a choice, so that a higher bound would explore more
+    /// runs.
     pub(crate) has_more_delays: bool,
-    /// Whether a run has had a deadlock, and has passed `no race` all the same.
+    /// Whether some run has had a deadlock and has nevertheless passed the `no race` check, for
+    /// example because the aborted transaction was retried.
     pub(crate) has_harmless_deadlock: bool,
-    /// Whether a script could reach a server timeout without the clock budget.
+    /// Whether the clock could advance to a server timeout that a script has set, such as
+    /// `lock_timeout`, although the user has not allowed clock advances.
     pub(crate) has_timeouts: bool,
-    /// Whether such a timeout was further away than the longest delay.
+    /// Whether the search has not advanced the clock to a script's server timeout, because the
+    /// timeout was further away than `Bounds::max_delay_ms`.
     pub(crate) has_longer_timeouts: bool,
-    /// Whether a timeout could end a cycle of waits before a deadlock check.
+    /// Whether sessions could wait for each other in a cycle that a timeout ends before the server
+    /// detects a deadlock.
     pub(crate) has_timed_out_cycle: bool,
-    /// Whether a script has stopped with an unhandled error in a run that had reached a timeout without the
-    /// clock budget.
+    /// Whether a script has stopped at an unhandled error after the clock had advanced to a server
+    /// timeout that does not count against a bound set by the user. The end of such a run is not
+    /// checked.
     pub(crate) has_timed_out_script: bool,
     /// Whether a client has waited because all server connections of the pooler were in use.
     pub(crate) has_exhausted_pool: bool,
-    /// For each monitor, whether it has reported its required event.
+    /// For each monitor, whether it has returned `MonitorResult::Happened`, which means that the
+    /// event that must occur in some run has occurred.
     pub(crate) occurred: Vec<bool>,
 }
 

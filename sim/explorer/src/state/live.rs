@@ -1,7 +1,10 @@
-//! The choices that only the live mode has: starting a worker, adding a job and holding back a reply.
+//! The choices that only the live mode has: starting a worker, adding a job and holding back a
+//! reply. The live mode checks workers that never exit, by running them under random schedules and
+//! faults.
 //!
-//! None of them is listed among the enabled choices, so only the scheduler of the live mode, or a
-//! replay of its schedule, makes them. No budget applies, and the clock advances by any amount.
+//! `GlobalState::choices` lists none of these choices, so only the scheduler of the live mode, or a
+//! replay of its schedule, makes them. No bound on faults applies in this mode, and the clock can
+//! advance by any amount.
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
@@ -11,7 +14,8 @@ use super::programs::START_REQUEST;
 use super::trie::{Action, Node, Pending};
 use crate::runtime::{HostResponse, ProcessInput};
 
-/// Returns whether a request is something that a program does, rather than waits for.
+/// Returns whether a pending request is work that the program has initiated, such as a statement, a
+/// new connection, a reported event or a call to a service. Sleeps and other waits are not.
 fn is_activity(pending: &Pending) -> bool {
     matches!(
         pending.action,
@@ -22,7 +26,8 @@ fn is_activity(pending: &Pending) -> bool {
 }
 
 impl GlobalState {
-    /// Returns the step in which a running process performs the first action that `is_wanted`.
+    /// Returns the choice that performs the first pending `ClientAction` of a running process for
+    /// which `is_wanted` returns true, such as adding a job.
     pub(crate) fn local_step(
         &self,
         process: usize,
@@ -51,7 +56,8 @@ impl GlobalState {
             && self.node(process).pending.iter().any(is_activity)
     }
 
-    /// Returns whether the run of some program cannot be followed any further. It then sleeps forever.
+    /// Returns whether Rowlock has stopped following some external program, for example because the
+    /// program has reached a limit. This is represented as a sleep that never ends.
     pub(crate) fn has_lost_worker(&self) -> bool {
         let mut endless = self.state.timers.iter().filter(|t| t.due == i64::MAX);
         endless.any(|timer| self.config.actors[usize::from(timer.process)].is_external)
@@ -63,7 +69,8 @@ impl GlobalState {
             && !self.db.is_terminated(self.server_id(conn))
     }
 
-    /// Returns whether the last choice was a timer of a program that did nothing in response.
+    /// Returns whether the last choice fired a timer of an external program, and the program
+    /// started no new work in response, such as a statement or a reported event.
     pub(crate) fn was_silent_timer(&self) -> bool {
         let Some((process, (before, at))) = self.effects.process.zip(self.effects.request) else {
             return false;
@@ -86,8 +93,8 @@ impl GlobalState {
         }
     }
 
-    /// Returns the step that starts a worker, if it has not started yet, or if it has ended and the
-    /// server has noticed.
+    /// Returns the choice that starts a worker. That is possible if the worker has not started yet,
+    /// or if it has exited or crashed and the server has terminated all its sessions.
     pub(crate) fn worker_start(&self, process: usize) -> Option<Choice> {
         let is_gone = |(at, conn): (usize, &Connection)| {
             usize::from(conn.process) != process
@@ -118,7 +125,9 @@ impl GlobalState {
         self.deliver(process, start)
     }
 
-    /// Lets the next run of a worker use the places of the connections that its last run has had.
+    /// Prepares the restart of a worker by reopening the sessions of its previous run under the
+    /// same ids, so that restarts do not use up the server's sessions. The first connection is open
+    /// afterward, and the others are reserved until the worker connects.
     fn renew_connections(&mut self, process: usize) -> Result<(), PathAbort> {
         let all = 0..self.state.connections.len();
         let own = all.filter(|at| usize::from(self.state.connections[*at].process) == process);
@@ -138,8 +147,9 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Returns whether the live mode can make a choice in the current state, in which the listed
-    /// choices are `enabled`.
+    /// Returns whether the live mode can apply `choice` in the current state. `enabled` has the
+    /// choices that `GlobalState::choices` lists. In addition to those, the live mode can advance
+    /// the clock, start a worker, add a job and hold back a reply.
     pub(crate) fn is_live_choice(&self, choice: Choice, enabled: &[Choice]) -> bool {
         let is_unlisted = matches!(
             self.action_of(choice),

@@ -1,10 +1,12 @@
-//! Runs the code that is about to use the clock, for the [clock
-//! experiment](super::clock_experiment), and undoes it.
+//! Runs the upcoming code of the processes with the clock set to a later time, and then undoes its
+//! effects. The [clock experiment](super::clock_experiment) uses this to find the times at which
+//! that code behaves differently.
 //!
-//! The pending statement alone would not do. PostgreSQL's `now()` is fixed by the `BEGIN` before it,
-//! and a client reads its clock before it sends a statement. So a process runs ahead on its own,
-//! outside its trie. Running an external program is too expensive for that. Its earlier statements
-//! stand in for its next ones, as they do in a polling loop.
+//! Running only the pending statement would not be enough. PostgreSQL's `now()` is fixed by the
+//! `BEGIN` before it, and a client reads its clock before it sends a statement. A copy of the
+//! process therefore *runs ahead*: it makes its next requests while no other process runs, and
+//! nothing is recorded in its trie. That is too expensive for an external program. Its recent
+//! statements are run instead, on the assumption that it will repeat them, as a polling loop does.
 
 use std::hash::Hash;
 
@@ -24,23 +26,28 @@ use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Trie, action};
 use crate::runtime::{Completion, HostRequest, HostResponse, PollResult, ProcessInput};
 
-/// The number of requests for which a process runs ahead.
+/// The maximum number of upcoming requests that a clock experiment lets the copy of a process make.
 const REQUESTS_MAX: usize = 16;
 
 /// The number of an external program's latest statements that an experiment runs.
 const STATEMENTS_MAX: usize = 64;
 
-/// The number of those that may differ only in their arguments and numbers.
+/// The maximum number of variants of one statement that a clock experiment runs. Variants differ
+/// only in their arguments and in the digits in their text.
 const VARIANTS_MAX: usize = 4;
 
-/// The code that one clock experiment runs.
+/// The code that one clock experiment runs at various later times, in order to find the times at
+/// which its comparisons change their results.
 #[derive(Debug)]
 pub(super) enum CodeFragment {
-    /// Some processes, one after another, and then the properties. A second process and the
-    /// properties may compare the times that the first has stored.
+    /// The next requests of these processes, one process after another, and then the queries of the
+    /// properties. They run together because the second process or a property may compare a
+    /// timestamp that the first process has stored.
     Processes(Vec<usize>),
-    /// A process that has already run once, at `first_micros`, so that it meets the values that it has
-    /// computed from that time. Only the second run is recorded.
+    /// One process, which runs twice: first at `first_micros`, and then at the time of the
+    /// experiment. The second run sees the values that the first has computed from the clock and
+    /// stored, such as a key with the current hour. Only the comparisons of the second run are
+    /// recorded.
     Repetition { process: usize, first_micros: i64 },
     /// One statement of an external program.
     Statement {
@@ -59,8 +66,10 @@ pub(super) struct Lookahead<'a> {
 }
 
 impl Lookahead<'_> {
-    /// Returns the fragments of the current state. The set does not depend on the numbering of
-    /// identical processes.
+    /// Returns the pieces of code to run at later times in order to find the deadlines of the
+    /// current state: the properties, each pair of different processes (or a process alone if it
+    /// has no such partner), and the recent statements of external programs. The set does not
+    /// depend on the numbering of identical processes.
     pub(super) fn fragments(&self) -> Vec<CodeFragment> {
         let actors = &self.config.actors;
         let (programs, others) = self.programs_and_others();
@@ -84,7 +93,9 @@ impl Lookahead<'_> {
         fragments
     }
 
-    /// Returns a [`CodeFragment::Repetition`] from `now` on for each process that can run ahead.
+    /// Returns a [`CodeFragment::Repetition`] whose first run is at `now`, for each running process
+    /// whose deadlines may be unknown. External programs are omitted, because they cannot be copied
+    /// cheaply.
     pub(super) fn repetitions(&self, now: i64) -> Vec<CodeFragment> {
         let (_, others) = self.programs_and_others();
         let repetition = |process| CodeFragment::Repetition {
@@ -94,7 +105,9 @@ impl Lookahead<'_> {
         others.into_iter().map(repetition).collect()
     }
 
-    /// Returns the running processes whose deadlines may be unknown: the external programs, and the others.
+    /// Returns the running processes that may depend on times which the server cannot list, that
+    /// is, those without `stores_deadlines`. The first list has the external programs, and the
+    /// second all other processes.
     fn programs_and_others(&self) -> (Vec<usize>, Vec<usize>) {
         let actors = &self.config.actors;
         let is_running = |at: &usize| self.state.processes[*at].phase == Phase::Running;
@@ -200,9 +213,13 @@ impl Lookahead<'_> {
         found
     }
 
-    /// Returns whether a process that runs just before `at_micros` and again at that time behaves
-    /// differently than it does in two runs that are both a millisecond earlier. It does at the end of a
-    /// window, but not at the end of a lease, which depends only on the distance between the runs.
+    /// Returns whether `at_micros` is the end of a *window* for a process: a span in which it
+    /// computes the same value from the clock, as with `date_trunc('hour', now())`.
+    ///
+    /// The process is run twice, 1 ms apart, with the second run at `at_micros`. The same is then
+    /// done 1 ms earlier. At the end of a window, only the first pair of runs straddles the
+    /// boundary, so the pairs behave differently. At the end of a lease they behave alike, because
+    /// a lease depends only on the time between the two runs.
     pub(super) fn is_window_end(
         &mut self,
         db: &mut BoxedEngine,
@@ -214,7 +231,8 @@ impl Lookahead<'_> {
                 process,
                 first_micros: second - MARGIN_MICROS,
             };
-            // The first execution of a statement with new values also plans it, which compares values too.
+            // Discard the first result. The first execution of a statement with new values also
+            // plans it, and the planner's comparisons would be recorded too.
             self.run(db, &fragment, second);
             self.run(db, &fragment, second).outcomes
         });
@@ -224,7 +242,8 @@ impl Lookahead<'_> {
     /// Returns whether `fragment` is a statement that succeeds without using a table of the user, so
     /// that it does the same whatever the rows are.
     pub(super) fn is_local(&self, db: &mut BoxedEngine, fragment: &CodeFragment) -> bool {
-        // The trace of a step that is being applied must stay intact.
+        // This needs a trace of its own. Give up if a step is being traced, because starting
+        // another trace would discard that one.
         let Some(tracer) = db.tracer().filter(|t| t.level() == TraceLevel::Off) else {
             return false;
         };
@@ -248,7 +267,8 @@ impl Lookahead<'_> {
         else {
             return None;
         };
-        // Its own session has the program's settings, but a transaction fixes the time.
+        // Prefer the program's own session, which has its settings. An earlier statement must not
+        // run in an open transaction, though, because `now()` is fixed there.
         let own = self.session(*process, *local).filter(|session| {
             !db.is_busy(*session)
                 && !db.is_terminated(*session)
@@ -341,7 +361,8 @@ fn respond(
     comparisons::record(shape(&pending.request), ());
     let response = match action(&pending.request, &mut **db) {
         Action::Run(local, request) => {
-            // The process does not learn of a lost session before its next statement.
+            // The process has no usable session here. It would find out only through this
+            // statement, so the experiment ends.
             let session = (*sessions.get(usize::from(local))?)?;
             match execute(db, session, &request)? {
                 _ if pending.orphan => HostResponse::Discarded,
@@ -353,7 +374,8 @@ fn respond(
             sessions.push(connect(db, sessions.len() as u16));
             HostResponse::Connected(Ok(()))
         }
-        // The steps after a later sleep do not run at the time of the experiment.
+        // Only a sleep that is already in progress may end. The code after a new sleep would run at
+        // a later time than the one that the experiment tries.
         Action::Sleep(micros) => (may_wake || micros == 0).then_some(HostResponse::Slept)?,
         Action::Receive { .. } => HostResponse::Exec(Ok(ClientAction::notification_result(None))),
         Action::Local(_) => HostResponse::Performed,
@@ -391,7 +413,8 @@ fn execute(db: &mut BoxedEngine, session: SessionId, request: &Request) -> Optio
     None
 }
 
-/// Returns a digest of a request without its arguments and digits, in which a client writes times.
+/// Returns a hash of a request that ignores its arguments and all digits in its SQL. Requests that
+/// differ only in a timestamp that the client has put there thus get the same hash.
 fn shape(request: &HostRequest) -> u128 {
     let text = request.sql().map_or("", |sql| sql).bytes();
     let text: Vec<u8> = text.filter(|byte| !byte.is_ascii_digit()).collect();

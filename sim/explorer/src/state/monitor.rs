@@ -21,11 +21,13 @@ pub struct Observation<'a> {
     pub process: Option<ProcessId>,
     /// The process name, or an empty string if there is no process.
     pub name: &'a str,
-    /// Whether the clock has advanced to a server timeout that a script has set, outside the clock
-    /// budget. A process is not blamed for giving up then.
+    /// Whether this run has let a server timeout expire, such as a `lock_timeout` that a script has
+    /// set, although the user has not allowed clock advances. A monitor should then not report a
+    /// process that stops on the timeout's error, because a timeout can make any process stop.
     pub follows_timeout: bool,
-    /// Whether a statement has failed as invalid, but a race with a schema change can have caused that.
-    /// If this stops a script, `no race` reports it when the run ends.
+    /// Whether the statement has failed as invalid SQL, such as an unknown column, and another
+    /// process's schema change may be the cause. If the error stops a script, the `no race` check
+    /// reports it when the run ends, so a monitor need not.
     pub is_schema_race: bool,
     /// The kind of event and its data.
     pub kind: ObservationKind<'a>,
@@ -146,8 +148,10 @@ pub trait Monitor {
         MonitorResult::Ok
     }
 
-    /// Returns whether the change from the state `before` to `after` has a part in the violation of a run
-    /// that ends in the state `last`.
+    /// Returns whether the step that changed the monitor's state from `before` to `after` is one of
+    /// the causes of a violation. `last` is the state at the end of the violating run. The live
+    /// mode uses this to ignore the events of unrelated jobs. By default, every step that changes
+    /// the state counts.
     #[doc(hidden)]
     fn contributes(&self, before: &Self::State, after: &Self::State, last: &Self::State) -> bool {
         let _ = last;

@@ -1,27 +1,33 @@
 //! The objects outside the server that a step can access, as they appear in its footprint.
 
-/// An explorer object that can appear in a footprint. The ids lie in a range that engines rarely
-/// use. A collision only makes independent steps appear dependent.
+/// A part of the state outside the server that can appear in a step's footprint, the set of objects
+/// that the step reads and writes. Steps with conflicting footprints are explored in both orders.
+///
+/// The ids lie in a range that the simulated servers rarely use for their own objects. A collision
+/// is harmless, because it only makes independent steps appear dependent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExplorerObject {
     /// A process, including its requests, sessions and timers.
     Process(usize),
     /// The remaining budget for one kind of fault.
     Budget(Fault),
-    /// The numbering of sessions.
+    /// The assignment of numbers to new sessions, which depends on the order in which they are
+    /// opened.
     Sessions,
     /// The state of a monitor.
     Monitor(usize),
     /// The current time, used by new sleeps and by code that reads its clock.
     Time,
-    /// An object that every clock advance writes. A search assumes that it is never written in
-    /// order to assume that the clock never advances.
+    /// A marker that every clock advance writes. If a reduction relies on the clock never
+    /// advancing, it assumes that this object is never written, so that the first advance restarts
+    /// the search.
     Advances,
     /// The pending signals of all processes.
     Signals,
 }
 
-/// The kinds of faults that have a budget.
+/// The kinds of events whose number per run is limited: the injected faults, preemptions and
+/// delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Crash,

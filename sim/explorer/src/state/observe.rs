@@ -89,7 +89,9 @@ impl GlobalState {
         let group = &race.specs[self.config.actors[process].trie].name;
         let is_blamed = || match &race.serial_results.oracle {
             Some(oracle) => oracle.blames_schema_change(group, error),
-            // A serial run goes on, and the oracle that it yields decides in the search.
+            // There is no oracle yet while the processes are first run one after another. Assume a
+            // race if another process has changed the schema, so that this run can finish. The
+            // oracle that results from these runs decides during the search.
             None => {
                 let mut others = (0..self.state.processes.len()).filter(|other| *other != process);
                 race.serial_results.shortfall.is_none()
@@ -98,11 +100,13 @@ impl GlobalState {
         };
         error.is_invalid_sql()
             && is_blamed()
-            // The judge accepts any answer after a fault.
+            // After an injected fault, the `no race` check accepts any result of the process, so it
+            // would not report this error.
             && !self.tally(process).is_interrupted
     }
 
-    /// Returns whether no monitor observes a choice that only the server takes part in.
+    /// Returns whether all monitors ignore `choice`. It must be a choice that runs no statement and
+    /// delivers nothing to a process, such as the server's detection of a disconnect.
     pub(crate) fn monitors_ignore(&self, choice: Choice) -> bool {
         let process = self.process_of(choice);
         let observation = Observation {
@@ -116,7 +120,7 @@ impl GlobalState {
         self.monitors.iter().all(|m| m.ignores(&observation))
     }
 
-    /// Returns the name of the step that a choice refers to.
+    /// Returns the step name that the process gave to the request in `effects`, if it gave one.
     pub(crate) fn step_label(&self, effects: &StepEffects) -> Option<Arc<str>> {
         let (node, at) = effects.request?;
         let process = usize::from(effects.process?);

@@ -1,7 +1,9 @@
 //! Finds the points at which the enabled statements can be preempted.
 //!
-//! A preemption is a choice with a budget, like a fault. Which points a statement has depends on the
-//! state, so they are found by running the statement on the server and undoing it.
+//! A preemption interrupts a statement midway, for example between two rows, so that other sessions
+//! can run. Like a fault, it is a choice whose number per run is bounded. The points at which a
+//! statement can be interrupted depend on the state, so they are found by running the statement on
+//! the server and undoing it.
 //!
 //! A preemption splits a step into a prefix and a rest. If the prefix commutes with everything else
 //! that is enabled, the preemption is left out: any schedule that uses it is equivalent to one that
@@ -37,24 +39,28 @@ impl ServerStep {
 /// The effects of running a step on the server, which have been undone.
 struct DryRun {
     is_preempted: bool,
-    /// Empty unless preemptions are pruned.
+    /// The objects that the step read and wrote. Recorded only if `Config::prunes_preemptions` is
+    /// set, and empty otherwise.
     footprint: Footprint,
     /// Whether the step committed, moved the clock or enabled a server event of another session.
     /// Footprints do not show these effects.
     is_visible: bool,
 }
 
-/// An enabled choice that executes SQL, with the prefixes at which it can be preempted.
+/// An enabled choice that executes SQL, with the points at which it can be preempted (interrupted
+/// midway).
 struct Candidate {
     run: Run,
-    /// Each has the number of its point.
+    /// For each preemption point, its number and the effects of running the statement up to it.
     prefixes: Vec<(u16, DryRun)>,
     footprint: Footprint,
 }
 
 impl GlobalState {
-    /// Appends a preemption for each point of the choices in `out[start..]`. `has_others` says that
-    /// a preemption enables further steps, with which any prefix may conflict.
+    /// For each choice in `out[start..]` that executes SQL, appends a `Preempt` choice for each
+    /// point at which its statement can be interrupted. If `Config::prunes_preemptions` is set, a
+    /// point is omitted unless the work before it can affect, or be affected by, another enabled
+    /// choice.
     #[inline(never)]
     pub(super) fn preemption_choices(&mut self, out: &mut Vec<Choice>, start: usize) {
         let mut candidates = Vec::new();
@@ -84,13 +90,16 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether it may matter that a statement of `process` has started before `other`, a
-    /// choice that has no footprint here.
+    /// Returns whether the choice `other` may have a different effect if a statement of `process`
+    /// has been started and interrupted before it. `other` is a choice that executes no SQL, such
+    /// as a crash or a clock advance, so its reads and writes are unknown and the answer is
+    /// conservative.
     fn may_interfere(&self, other: Choice, process: Option<usize>) -> bool {
         let is_own = self.process_of(other) == process;
         match other {
             Choice::Crash(_) => is_own || self.config.detect_crashes_immediately,
-            // These do no more on the server than the step that they replace.
+            // On the server, these faults at most run the statement of the corresponding `Step`
+            // choice, whose conflicts the caller checks separately.
             Choice::LoseConnection(..) | Choice::Cancel(..) => is_own,
             _ => true,
         }
@@ -122,7 +131,9 @@ impl GlobalState {
         }
     }
 
-    /// Appends the points of a step that lie between contended table locks.
+    /// Appends the preemption points at which a step has taken one table lock and is about to take
+    /// another that is contended, meaning that some run requests that table in a conflicting mode.
+    /// Interrupting a statement there exposes deadlocks with schema changes.
     fn add_table_lock_prefixes(&mut self, step: &ServerStep, prefixes: &mut Vec<(u16, DryRun)>) {
         if !self.db.has_contended_tables() {
             return;
@@ -226,8 +237,9 @@ impl GlobalState {
         step.is_some_and(|step| self.dry_run(&step, Some(at)).is_preempted)
     }
 
-    /// Returns the response that a choice would get from the server at once, without making it.
-    /// Behind a pooler, that is the response on the first free server connection.
+    /// Returns the response that the statement of a choice would get, and leaves the state
+    /// unchanged. Returns `None` if the choice executes no SQL or the statement would have to wait.
+    /// Behind a connection pooler, the statement runs on the first free server connection.
     pub(crate) fn preview(&mut self, choice: Choice) -> Option<Response> {
         let step = self.server_step(choice.as_run()?)?;
         let mark = self.db.mark();
@@ -253,7 +265,8 @@ impl GlobalState {
     /// Returns the preemption of `run` at the point that a schedule names, if it has that point.
     pub(crate) fn preemption_named(&mut self, run: Run, name: &PausePoint) -> Option<Choice> {
         let step = self.server_step(run)?;
-        // A schedule may pause between table locks that no run has shown to be contended yet.
+        // Try every point between table locks, not only the contended ones. A replayed schedule may
+        // name such a point before any run has shown that the lock is contended.
         let points = match name {
             PausePoint::Preemption(point) if point.kind == PointKind::TableLock => {
                 PauseAt::TABLE_LOCKS_AFTER + 1..u16::MAX

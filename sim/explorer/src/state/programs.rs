@@ -1,7 +1,8 @@
 //! The timers, the notifications and the late start of external programs.
 //!
-//! A program's timer is part of its trie node, as a time on the grid. When the clock moves is
-//! decided in [`super::delays`].
+//! The next timer of a program is a pending request (`Action::Wake`) of its trie node. Its due time
+//! is rounded to `TIME_GRID`, the 10 ms resolution of programs' clocks. [`super::delays`] decides
+//! when the clock advances.
 
 use std::sync::Arc;
 
@@ -18,10 +19,12 @@ use super::object::ExplorerObject;
 use super::trie::{Action, Pending};
 use crate::runtime::{HostResponse, ProcessInput, Wake};
 
-/// The request of the step in which a program that has done nothing yet starts at the current time.
+/// A reserved request id that no real request has. A `Step` choice with this id starts a program at
+/// the current time, later than the other processes.
 pub(crate) const START_REQUEST: u32 = u32::MAX;
 
-/// The number of sessions from which no more are reserved, to leave room for those in use.
+/// Sessions are reserved in advance for programs only while the total stays within this number,
+/// which leaves room on the server for the sessions that are really used.
 const RESERVING_MAX: usize = 128;
 
 impl GlobalState {
@@ -30,12 +33,15 @@ impl GlobalState {
             && self.state.processes[process].phase == Phase::Running
     }
 
-    /// Returns the time on the grid that a program is given with its next input.
+    /// Returns the time that a program's clock shows now, in microseconds since 1970: the server's
+    /// time plus the program's clock skew, rounded down to the 10 ms resolution of programs'
+    /// clocks.
     pub(super) fn program_time(&self, process: usize) -> i64 {
         coarse_time(self.db.now_micros() + self.config.actors[process].skew_micros)
     }
 
-    /// Returns the timer of a program with the id of its request.
+    /// Returns the next timer of a running external program, with the id of the pending request
+    /// that waits for it.
     pub(super) fn wake_of(&self, process: usize) -> Option<(u32, Wake)> {
         let node = self
             .is_running_program(process)
@@ -48,7 +54,9 @@ impl GlobalState {
             })
     }
 
-    /// Returns whether the history of a program is not followed any further. It then sleeps forever.
+    /// Returns whether Rowlock has stopped following an external program in this run, for example
+    /// because the program has reached a limit. This is represented as a sleep that never ends, the
+    /// only kind of entry that a program has in `timers`.
     pub(super) fn is_cut_off(&self, process: usize) -> bool {
         self.config.actors[process].is_external
             && self
@@ -63,7 +71,10 @@ impl GlobalState {
         connections.any(|conn| usize::from(conn.process) == process && conn.in_flight.is_some())
     }
 
-    /// Returns the requests of a program that can complete without waiting, oldest first.
+    /// Returns the pending requests of a program that do not have to wait for anything, oldest
+    /// first. These are statements that have not been sent yet or were interrupted midway, new
+    /// connections, and actions such as reporting an event. Blocked statements, timers, and waits
+    /// for notifications or HTTP requests are excluded.
     pub(super) fn outstanding(&self, process: usize) -> impl Iterator<Item = &Pending> {
         let pending = self.node(process).pending.iter();
         pending.filter(move |pending| match &pending.action {
@@ -113,20 +124,24 @@ impl GlobalState {
         ))
     }
 
-    /// Puts a program in the state in which it is if it starts now.
+    /// Starts a program afresh at the current time, as if it had been launched later than the other
+    /// processes. It must not have taken a step yet.
     #[cold]
     pub(super) fn start_late(&mut self, process: usize) -> Result<(), PathAbort> {
         let root = self.root(process)?;
         self.enter(process, root)
     }
 
-    /// Opens session `local` of a program in a place that does not depend on the other programs, if
-    /// that is possible.
+    /// Opens session number `local` of an external program at a connection index that does not
+    /// depend on the order in which programs connect, and returns that index. Returns `None` if
+    /// that is not possible, in which case the caller opens an ordinary session.
     ///
-    /// The server numbers its sessions in order, and pools open and close connections all the time.
-    /// So the first program to need its n-th session reserves that of every program. Otherwise each
-    /// order of opening them would remain in the state for the rest of the run. Once sessions are
-    /// scarce, a program takes the place of the oldest one that it has closed.
+    /// The server numbers its sessions in the order in which they are opened, and connection pools
+    /// open and close sessions all the time. Each order of opening them would therefore lead to
+    /// different states for the rest of the run. To avoid that, the first program that needs its
+    /// n-th session reserves the n-th session of every program. Once the number of sessions
+    /// approaches `RESERVING_MAX`, a program instead reuses the index of the oldest session that it
+    /// has closed.
     pub(super) fn reserved_connection(
         &mut self,
         process: usize,
@@ -178,8 +193,8 @@ impl GlobalState {
         Some(oldest)
     }
 
-    /// Returns whether the server has a message for a session on which a program listens: a notification,
-    /// or the error with which it has terminated that session.
+    /// Returns whether the server has a message for a session on which a program listens: a
+    /// notification, or the error with which it has terminated that session.
     fn has_message_for_listener(&mut self, process: usize, local: u16) -> bool {
         let conn = self.find_connection(process, local);
         let session = self.server_id(conn);
@@ -215,7 +230,8 @@ impl GlobalState {
         }
     }
 
-    /// Passes a program the notifications of one of its sessions, or the error that has ended that session.
+    /// Passes a program the notifications of one of its sessions, or the error that has ended that
+    /// session.
     #[cold]
     pub(super) fn notify_program(
         &mut self,

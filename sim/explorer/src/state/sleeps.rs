@@ -6,20 +6,24 @@
 //! schedules, replay and the reductions need no second kind of event.
 //!
 //! If a blocked statement would reach a server timeout during a sleep, the clock first stops just
-//! before the end of the sleep, and continues only after the timeout has fired. Otherwise the sleeper
-//! could release the lock to a statement that a real server has long since canceled.
+//! before the end of the sleep, and continues only after the timeout has fired. Otherwise the
+//! sleeper could release the lock to a statement that a real server has long since canceled.
 //!
-//! A timeout expires only if an operation is slow, which the clock budget models. The exception is
-//! a state in which nothing else can happen. There a timeout counts as a sleep. A background
-//! sleep is treated as a timeout. The timers of external programs follow the rules in `delays`.
+//! A client-side timeout (`Host::timeout`) expires only if an operation is slow, so it normally
+//! needs the clock budget, `Bounds::clock`. The exception is a state in which nothing else can
+//! happen, where the timeout counts as a sleep. `Host::background_sleep` is treated as a timeout.
+//! The timers of external programs follow the rules in `delays` instead.
 //!
-//! Whoever sets a timeout on the server expects it to expire at times. So without a clock budget, one
-//! advance per run may reach such a timeout. A process that fails or stops on its error has given up. Any
-//! process can be made to do that, so the end of such a run is not checked. A process that retries may
-//! first sleep in SQL. Such a *backoff* counts as one of its sleeps, or else no run would reach the retry.
+//! Code that sets a timeout on the server, such as `lock_timeout`, expects it to expire sometimes.
+//! One advance per run may therefore reach such a timeout even without a clock budget. A process
+//! that fails or stops on the resulting error has *given up*. A timeout can make any process do
+//! that, so the end of such a run is not checked. A process that retries instead may first sleep in
+//! SQL, as with `pg_sleep`. Such a *backoff* counts as one of its sleeps, because no run would
+//! reach the retry otherwise.
 //!
-//! A cycle of waits that a timeout ends before a deadlock check does needs no slow process. That
-//! advance is free, and the end of the run is checked, as it is after a deadlock.
+//! Sessions can also wait for each other in a cycle that a timeout ends before the server detects a
+//! deadlock. That happens even if no process is slow, so the advance to that timeout counts against
+//! no bound, and the end of the run is checked, as it is after a deadlock.
 
 use rowlock_engine::database::{ServerEvent, Wait, transitive_blockers};
 use rowlock_model::schedule::{Choice, SessionId};
@@ -32,13 +36,17 @@ use super::outcome::tally::Lapse;
 use super::stops::MARGIN_MICROS;
 use crate::runtime::HostRequest;
 
-/// The duration from which a sleep never ends, in microseconds: 100 years. Programs use such
-/// durations to wait forever, and a server's timestamps would overflow.
+/// A sleep of at least this many microseconds (100 years) never ends. Programs use such durations
+/// to wait forever, and advancing the clock that far could overflow the server's timestamps.
 pub(crate) const FOREVER_MICROS: i64 = 100 * 365 * 86_400 * 1_000_000;
 
 impl GlobalState {
-    /// Appends an advance to the end of each sleep that is within the bound. This is needed only
-    /// without a clock budget that the user has set, which enables these advances and more.
+    /// Appends a clock advance to the end of each current sleep whose process has not used up
+    /// `Bounds::sleeps`. A client-side timeout counts as a sleep only if nothing else can happen
+    /// (`has_work` is false).
+    ///
+    /// This is not needed while a `Bounds::clock` that the user has set allows another advance,
+    /// because `clock_choices` then includes these advances.
     #[inline(never)]
     pub(super) fn sleep_choices(&mut self, has_work: bool, out: &mut Vec<Choice>) {
         let now = self.db.now_micros();
@@ -64,8 +72,10 @@ impl GlobalState {
         out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
     }
 
-    /// Returns the advance to the next timeout that a script has set on the server, if the run may
-    /// still reach one without the clock budget.
+    /// Returns the clock advance to the next server timeout that a script has set, such as
+    /// `lock_timeout`. A run may take `Config::timeouts` such advances without counting them
+    /// against `Bounds::clock`. Returns `None` if those are used up, or if the timeout is further
+    /// away than `Bounds::max_delay_ms`.
     pub(super) fn timeout_choice(&mut self) -> Option<Choice> {
         if self.state.budget.timeouts >= self.config.timeouts || self.config.is_live {
             return None;
@@ -84,8 +94,10 @@ impl GlobalState {
         Some(Choice::Advance(at - now))
     }
 
-    /// Returns the advance to the end of the next sleep in SQL, with its process, if the run has
-    /// [timed out](Self::has_timed_out) and that process has sleeps left.
+    /// Returns the clock advance to the end of the next sleep in SQL, such as `pg_sleep`, and the
+    /// sleeping process. This lets a script back off and retry after a server timeout. It therefore
+    /// applies only if the run has [timed out](Self::has_timed_out), and the process has not used
+    /// up `Bounds::sleeps`.
     pub(super) fn backoff_choice(&mut self) -> Option<(Choice, usize)> {
         if !self.has_timed_out() || self.config.has_programs {
             return None;
@@ -115,8 +127,10 @@ impl GlobalState {
         None
     }
 
-    /// Returns the advance to the next timeout, if it ends a cycle of waits in which some session
-    /// cannot detect a deadlock. The server's defaults count only if nothing else can happen.
+    /// Returns the clock advance to the next server timeout, if sessions wait for each other in a
+    /// cycle in which some session cannot detect the deadlock. A timeout that no client has set,
+    /// such as InnoDB's default lock wait timeout, counts only if nothing else can happen
+    /// (`has_work` is false).
     pub(super) fn cycle_timeout_choice(&mut self, has_work: bool) -> Option<Choice> {
         if has_work && self.db.next_timeout().is_none() {
             return None;
@@ -170,13 +184,15 @@ impl GlobalState {
         self.db.next_timeout().is_some_and(|at| at <= end) || self.has_overdue_statement(end)
     }
 
-    /// Returns whether the run has reached a timeout through [`timeout_choice`](Self::timeout_choice), or
-    /// through an advance that the user has not asked for.
+    /// Returns whether the run has let a server timeout expire although the user has not allowed
+    /// clock advances. That happens through [`timeout_choice`](Self::timeout_choice), or through an
+    /// advance that Rowlock adds by default.
     pub(super) fn has_timed_out(&self) -> bool {
         self.state.budget.timeouts > 0
     }
 
-    /// Records that a process has failed or stopped after that.
+    /// Records that a process has failed or stopped on the error of a server timeout. The end of
+    /// this run is then not checked, because a timeout can make any process fail.
     pub(super) fn give_up(&mut self) {
         self.set_budget(Budget {
             has_given_up: true,
@@ -184,7 +200,8 @@ impl GlobalState {
         });
     }
 
-    /// Returns whether a process has done so.
+    /// Returns whether a process has failed or stopped on the error of a server timeout in this
+    /// run, so that the end of the run is not checked.
     pub(crate) fn has_given_up(&self) -> bool {
         self.state.budget.has_given_up
     }
@@ -206,7 +223,8 @@ impl GlobalState {
         })
     }
 
-    /// Returns whether `choice` is an advance to the end of a sleep that is within the bound.
+    /// Returns whether `choice` advances the clock exactly to the end of a sleep whose process has
+    /// not used up `Bounds::sleeps`. Timeouts do not count as sleeps.
     pub(crate) fn ends_sleep(&self, choice: Choice) -> bool {
         let Choice::Advance(by) = choice else {
             return false;
@@ -218,8 +236,12 @@ impl GlobalState {
             .any(|timer| timer.due == due && self.has_sleeps_left(timer) && !self.is_timeout(timer))
     }
 
-    /// Advances the clock, and charges one sleep to each process whose sleep ends as a result. The
-    /// clock budget is used only if necessary, because it permits every advance that a sleep does.
+    /// Advances the clock by `by` microseconds, and counts one sleep against `Bounds::sleeps` for
+    /// each process whose sleep ends as a result.
+    ///
+    /// The advance counts against `Bounds::clock` only if nothing else, such as the end of a sleep,
+    /// permits it. That budget can be used for any advance, so saving it leaves the most runs
+    /// possible.
     pub(super) fn advance_clock(&mut self, by: i64) {
         if self.config.is_live {
             let now = self.db.now_micros();
@@ -240,7 +262,8 @@ impl GlobalState {
             .filter(|(candidate, _)| *candidate == choice);
         let is_free = is_for_programs || backoff.is_some() || self.ends_sleep(choice);
         if !is_free && !self.ends_cycle(choice) {
-            // The timeout that each run may reach leaves the default advance for a lease.
+            // The one server timeout that each run may reach does not use up the default clock
+            // budget, which thus remains available to let a lease expire.
             let is_timeout = self.config.has_default_clock && self.timeout_choice() == Some(choice);
             match self
                 .state

@@ -1,8 +1,9 @@
 //! The times to which the clock can advance.
 //!
-//! Between two deadlines, every comparison with the clock has the same outcome. The moment within
+//! A *deadline* is a time at which a comparison with the clock changes its result, such as the end
+//! of a lease. Between two deadlines, every comparison has the same result. The exact time within
 //! that span still matters if a step stores it, because a lease that is renewed late lasts longer
-//! than one that is renewed early. So the clock stops at both ends of the span.
+//! than one that is renewed early. The clock therefore stops at both ends of the span.
 
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::Dialect;
@@ -11,13 +12,16 @@ use rowlock_model::schedule::Choice;
 use super::global::{GlobalState, Phase};
 use super::learned::Fact;
 
-/// The distance from a deadline at which the clock also stops, in microseconds. It is large enough
-/// that `<` and `<=` agree, and small enough that nothing else becomes due.
+/// The clock stops not only at a deadline, such as the end of a lease, but also this many
+/// microseconds before and after it. The distance is large enough that `<` and `<=` give the same
+/// result there, and small enough that no other deadline is passed.
 pub(crate) const MARGIN_MICROS: i64 = 1_000;
 
 const SECOND_MICROS: i64 = 1_000_000;
 
-/// A clock that knows no deadlines and can stop at every tick, as a reference for tests.
+/// The settings of a clock that can advance by any multiple of a fixed interval, instead of only to
+/// deadlines. Tests use it as a reference, to check that stopping only at deadlines loses no
+/// outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticks {
     pub(crate) length_micros: i64,
@@ -44,8 +48,9 @@ impl GlobalState {
             }
             None => self.clock_stops(&mut times),
         }
-        // The default advance is for deadlines in rows. A timeout that a process has set keeps the rules
-        // that it has without an advance, so a statement cannot outlast it.
+        // If the user has not set `Bounds::clock`, the advance that Rowlock adds by default is
+        // meant for deadlines stored in rows, such as leases. It must not pass a server timeout
+        // that a process has set, because such timeouts follow the separate rules in `sleeps`.
         if self.config.has_default_clock {
             if self.has_overdue_statement(now) {
                 return;
@@ -67,14 +72,16 @@ impl GlobalState {
         let derived = self.derived_deadlines();
         let is_coarse = !self.learned.knows(Fact::ClockObserved)
             && self.db.usage_summary().has_whole_second_clock;
-        // A late renewal differs from an early one only once more time has passed.
+        // Stopping just before a deadline, for example to renew a lease at the last moment, makes a
+        // difference only if the clock can advance again afterward.
         let stops_before = self.state.budget.clock != 1
             || self.config.has_programs
             || (self.config.has_clock_budget && self.learned.knows(Fact::Slept));
         let mut times = Vec::new();
         for at in &derived {
             times.push(*at);
-            // No statement can tell apart two times in the same second.
+            // If statements compare the clock only in whole seconds, all times within one second
+            // are equivalent, so a stop 1 ms after a whole second adds nothing.
             let is_whole = is_coarse && at % SECOND_MICROS == 0;
             times.extend((!is_whole).then_some(at + MARGIN_MICROS));
             let margin = if is_whole {
@@ -87,15 +94,18 @@ impl GlobalState {
         if self.has_underived_deadlines() {
             for at in self.deadlines_by_experiment() {
                 let before = at - MARGIN_MICROS;
-                // The clock ticks during a clock experiment, so it may see a deadline a little early.
+                // Skip a deadline that has been derived already. The experiment may have found it
+                // slightly early, because the clock ticks while its statements run.
                 let span = before..=at + MARGIN_MICROS / 2;
                 if !derived.iter().any(|deadline| span.contains(deadline)) {
                     times.push(at);
                     times.extend(stops_before.then_some(before));
                 }
             }
-            // No stored value shows the end of a window before a step has used the window.
-            // The default bound on advances depends on whether there is a window.
+            // A key such as `date_trunc('hour', now())` changes at the end of a window, but no row
+            // implies that deadline until a step has stored the key. It needs its own experiment.
+            // That experiment also runs with the default `Bounds::clock`, which is raised if there
+            // is a window.
             if stops_before || (self.config.has_default_clock && !self.findings.has_window) {
                 let ends = self.window_ends();
                 self.findings.has_window |= !ends.is_empty();
@@ -104,7 +114,9 @@ impl GlobalState {
                 }
             }
         }
-        // A number that grows with the time may pass any limit, however many steps later that shows.
+        // A statement stores a number that grows with the elapsed time, such as the tokens in a
+        // rate limiter's bucket. It may pass a threshold that only a much later step tests, so try
+        // one long advance.
         if self.db.usage_summary().time_uses.stores_measurement {
             times.push(now + self.max_delay_micros());
         }
@@ -137,19 +149,23 @@ impl GlobalState {
             || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)
     }
 
-    /// Returns whether a step or a property may have another result after a clock advance. Code that only
-    /// stores the server's time does not.
+    /// Returns whether a clock advance can change the result of a step or a property, because some
+    /// code compares a time with the clock. Code that only stores the server's time, as in
+    /// `created_at = now()`, does not count.
     pub(crate) fn compares_with_clock(&self) -> bool {
         let usage = self.db.usage_summary();
         usage.compares_clock
             || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)
     }
 
-    /// Adds an advance by one second to the advances in `out[start..]`, if it can matter that two
-    /// stored times differ. No deadline need lie between them.
+    /// Appends a clock advance of one second, unless `out[start..]` has one already, if it can
+    /// matter whether two stored timestamps are equal. An example is a query with
+    /// `ORDER BY created_at`. The other advances go only to deadlines, and there may be no deadline
+    /// between the two writes.
     pub(super) fn separating_choice(&self, start: usize, out: &mut Vec<Choice>) {
         let usage = self.db.usage_summary();
-        // PostgreSQL's clock ticks whenever a statement stores it.
+        // The simulated PostgreSQL advances its clock slightly whenever a statement stores the
+        // time, so two timestamps can be equal there only if clients supply them.
         let may_tie =
             self.db.dialect() != Dialect::Postgres || self.learned.knows(Fact::ClockObserved);
         let is_sorted = usage.sorts_stored_times && may_tie && self.config.separates_sorted_times;

@@ -1,13 +1,15 @@
 //! The *log* of each process: its committed transactions, made of statements and their responses.
-//! Rolled-back transactions are omitted. `property::serializability` looks for a serial order of them.
+//! Rolled-back transactions are omitted. `property::serializability` looks for a serial order of
+//! the logged transactions that gives the same responses.
 //!
 //! The committed transactions cannot be derived from the resulting state, so the logs are part of
 //! the explored state. Two executions stay distinct as long as their responses differ, and no
 //! response is lost. Each process has its own log, so commuting steps produce the same logs and the
 //! other reductions still apply. Symmetry reduction is disabled.
 //!
-//! The server reports where transactions end. A log cannot be split within a request, so the
-//! transactions of one script or chain stay together.
+//! The server reports where transactions end. A log cannot be split within a request. If one
+//! request contains several transactions, as a multi-statement script can, or one transaction
+//! starts the next, as with `COMMIT AND CHAIN`, they are logged as one unit.
 
 use std::hash::Hash;
 
@@ -42,7 +44,9 @@ pub(crate) struct LoggedStatement {
 pub(crate) struct Transaction {
     pub(crate) session: SessionId,
     steps: LogId,
-    /// Whether the unit spans several transactions or is incomplete.
+    /// Whether the unit is not exactly one transaction: it spans several, or contains a
+    /// multi-statement script that a concurrency error stopped halfway. If no serial order exists
+    /// for a log with such a unit, the verdict is `unsupported` instead of a violation.
     pub(crate) is_inexact: bool,
     /// Whether the session closes afterwards.
     pub(crate) closes: bool,
@@ -106,7 +110,9 @@ impl<T: Clone + Eq + Hash> Interner<T> {
         }
     }
 
-    /// Returns the id of `value`. `content` is the value with digests in place of the ids in it.
+    /// Returns the id of `value`, adding it if it is new. The digest of a new value is computed
+    /// from `content`, which must be the value with each interned id in it replaced by that id's
+    /// digest. The digest then does not depend on the order of interning.
     fn intern(&mut self, value: T, content: &impl Hash) -> u32 {
         if let Some(existing) = self.ids.get(&value) {
             return *existing;
@@ -138,7 +144,8 @@ pub(crate) struct TransactionLogs {
     processes: Vec<LogId>,
     journal: Vec<UndoEntry>,
     hash: u128,
-    /// The results of the check, by [`key`](Self::key).
+    /// The cached results of the serializability check, by [`key`](Self::key): a description of the
+    /// violation, or `None` if there is a serial order.
     pub(crate) cache: FxHashMap<(Vec<LogId>, u128), Option<String>>,
     /// The connection that received a response in the current step, and that response.
     last_response: Option<(usize, Response)>,
@@ -262,7 +269,8 @@ impl TransactionLogs {
         self.sessions.iter().any(|open| open.ends.committed)
     }
 
-    /// Identifies the current logs together with the final rows.
+    /// Returns the key under which the result of the serializability check is cached: the log of
+    /// each process, and a hash of the final `rows`.
     pub(crate) fn key(&self, rows: &impl Hash) -> (Vec<LogId>, u128) {
         let mut digest = Digest::new(SESSION);
         rows.hash(&mut digest);
@@ -317,7 +325,8 @@ fn is_concurrency_error(response: &Response) -> bool {
     })
 }
 
-/// Creates an abort for an execution that the logs cannot represent.
+/// Creates the `unsupported` result for a run whose serializability cannot be checked because it
+/// uses `feature`.
 pub(crate) fn unsupported(feature: &str) -> PathAbort {
     let guarantee = Guarantee::Serializable;
     PathAbort::unsupported(format!("the guarantee `{guarantee}` with {feature}"))
@@ -450,7 +459,8 @@ impl GlobalState {
         };
     }
 
-    /// Appends a session's open log to the log of its process.
+    /// Commits the statements that a session has logged so far, by appending them to the log of its
+    /// process as one transaction.
     fn log_commit(
         &self,
         serial: &mut TransactionLogs,

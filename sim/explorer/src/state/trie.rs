@@ -34,7 +34,8 @@ use crate::runtime::{
     Program, RequestOrigin, RunningProcess, Wake, response_outcome,
 };
 
-/// The id of a trie node, which identifies one history.
+/// The id of a trie node. A node identifies one history, the sequence of inputs that a process has
+/// received, and so the state that the process is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct NodeId(pub(crate) u32);
 
@@ -62,11 +63,13 @@ pub(crate) enum Action {
     Sleep(i64),
     /// Waits for the timer of an external program.
     Wake(Wake),
-    /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
+    /// Takes the oldest PostgreSQL notification (`NOTIFY`) on the process's session `local`. If
+    /// there is none and `waits` is set, blocks until one arrives.
     Receive { local: u16, waits: bool },
     /// Waits for notifications on an idle session of an external program.
     Notified(u16),
-    /// Performs an action that uses no session.
+    /// Performs an action that needs no database session, such as sending a signal or reporting an
+    /// event.
     Local(ClientAction),
 }
 
@@ -80,7 +83,8 @@ pub(crate) struct Pending {
     pub(crate) main: bool,
 }
 
-/// The state of a process after one history.
+/// The state of a process after it has received one particular sequence of inputs (its history):
+/// its pending requests, and what it did in response to the last input.
 pub(crate) struct Node {
     pub(crate) pending: Vec<Pending>,
     pub(crate) closed: Vec<u16>,
@@ -91,12 +95,16 @@ pub(crate) struct Node {
     /// Whether entering the node has no other effects: no session is closed, no sleep is pending,
     /// and nothing has finished.
     pub(crate) is_simple: bool,
-    /// The request id, if the only pending request is a statement on the first session. The timer
-    /// of a program does not count, because it waits until that statement has run.
+    /// The request id, if the only pending request is a statement on the process's first session. A
+    /// pending timer of an external program is ignored, because by default it does not fire before
+    /// that statement has run.
     pub(crate) sole_request: Option<u32>,
-    /// Whether none of the harness's sessions has been replaced.
+    /// Whether the process still has the sessions that it started its round with, that is, has not
+    /// replaced any with `SimHost::keep`.
     pub(crate) keeps_sessions: bool,
-    /// Shortcut edges for memoized responses: request id, response id and child node.
+    /// A cache of the children for the responses that the server has memoized, which avoids
+    /// comparing whole responses. Each entry has the request id, the id of the response and the
+    /// child node.
     memo_edges: Vec<(u32, u32, NodeId)>,
     poll_result: PollResult,
     origin: Origin,
@@ -104,7 +112,8 @@ pub(crate) struct Node {
     process: Option<RunningProcess>,
 }
 
-/// The edge and the poll context through which a node was first reached.
+/// How a node was first reached: its parent and input, and the process and the time with which the
+/// code was polled.
 #[derive(Clone)]
 struct Origin {
     parent: Parent,
@@ -113,9 +122,10 @@ struct Origin {
 
 #[derive(Clone)]
 enum Parent {
-    /// A round starts with this local state.
+    /// The node is a root: a round (one call of the step function) starts with the local state that
+    /// has this id.
     Start(u32),
-    /// An event follows a parent node.
+    /// The node is reached by delivering this input to the process at this parent node.
     After(NodeId, ProcessInput),
 }
 
@@ -177,7 +187,7 @@ impl<K: Eq + Hash + Clone> Edges<K> {
     }
 }
 
-/// The target of an event.
+/// The child node that a process moves to when it receives an input.
 enum Edge {
     /// The event always leads to the same node.
     To(NodeId),
@@ -215,15 +225,18 @@ fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
     )
 }
 
-/// All histories of one program.
+/// The recorded behavior of one program, which its identical processes share. Each node represents
+/// a history (a sequence of inputs), and stores the requests that the program makes after it.
 pub(crate) struct Trie {
     program: Program,
     pub(crate) dialect: Dialect,
     sessions: usize,
-    /// Whether the process is an external program. Its edges may then differ in which parts of the
-    /// poll context they observe, because its recording checks its determinism.
+    /// Whether the process is an external program. Such a process may read the time or its identity
+    /// after one occurrence of an input and not after another. That is reported as nondeterminism
+    /// only for other processes, because the recording of a program has its own check.
     is_external: bool,
-    /// Whether its histories are too long to be rebuilt only to check its determinism.
+    /// Whether the process is a worker in the live mode. Its histories are so long that they are
+    /// not replayed just to check that it is deterministic.
     is_live: bool,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
@@ -289,7 +302,8 @@ impl Trie {
     }
 
     /// Hashes the history of `node` by its contents: the local state in which its round started,
-    /// the events since then, and the times that the code read. Its name is not included.
+    /// the inputs since then, and the times that the code read. The process's name is not included,
+    /// even if the code read it.
     pub(crate) fn hash_history(&self, mut node: NodeId, hasher: &mut impl Hasher) {
         loop {
             let current = self.node(node);
@@ -389,8 +403,8 @@ impl Trie {
         self.add(origin, poll_result, running, db)
     }
 
-    /// Returns the root node for the local state `local`, if it exists and does not depend on the
-    /// poll context.
+    /// Returns the first node of a round that starts with the local state `local`, if that node
+    /// exists already and is the same for every process and time.
     #[inline]
     pub(crate) fn plain_root(&self, local: u32) -> Option<NodeId> {
         match self.roots.get(&local) {
@@ -399,8 +413,9 @@ impl Trie {
         }
     }
 
-    /// Returns the child for a memoized response, if it is cached and does not depend on the poll
-    /// context.
+    /// Returns the node that follows `node` when `request` gets the response that the server has
+    /// cached under the id `number`. Returns `None` unless `cache_memoized_child` has stored that
+    /// node.
     #[inline(always)]
     pub(crate) fn memoized_child(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
         let edges = self.node(node).memo_edges.iter();
@@ -408,7 +423,9 @@ impl Trie {
         found.next().map(|(.., next)| *next)
     }
 
-    /// Caches the child for a memoized response, if it does not depend on the poll context.
+    /// Remembers the node that follows `node` when `request` gets the response that the server has
+    /// cached under the id `number`. `event` is that response in full. Nothing is stored if the
+    /// next node depends on the time or on the identity of the process.
     pub(crate) fn cache_memoized_child(
         &mut self,
         node: NodeId,
@@ -580,8 +597,9 @@ impl Trie {
         let mut running = self.new_round(local);
         for (at, id) in path.iter().enumerate() {
             let node = self.node(*id);
-            // If the context was observed, it is the same for every process that gets here.
-            // Otherwise any context will do.
+            // If the code read the time or its identity in this step, replay it with the recorded
+            // values, which are the same for every process that reaches this node. Otherwise they
+            // do not matter.
             let by = if node.poll_result.observed == Observed::default() {
                 context
             } else {
@@ -649,7 +667,8 @@ fn should_check_determinism(n: usize) -> bool {
     n <= 8 || n.is_power_of_two() || n.is_multiple_of(256)
 }
 
-/// Prepares the statement of a request, if it has one.
+/// Converts a process's request to the action that the explorer performs for it, preparing its SQL
+/// statement on `db` if it has one.
 pub(super) fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
     match request {
         HostRequest::Exec(session, sql, args) => {
@@ -695,7 +714,8 @@ impl Node {
         &self.poll_result.output
     }
 
-    /// Returns the answers that an external program gave on the way to this node.
+    /// Returns the answers (HTTP responses, or the exit status) that an external program gave in
+    /// the step that led to this node.
     pub(crate) fn answers(&self) -> &[rowlock_oracle::Answer] {
         &self.poll_result.answers
     }
@@ -708,7 +728,8 @@ impl Node {
         }
     }
 
-    /// Returns whether an external program repeats an earlier step.
+    /// Returns whether the step of an external program that led to this node only repeats an
+    /// earlier one, as another iteration of a polling loop does.
     pub(crate) fn is_repeating(&self) -> bool {
         self.poll_result.is_repeating
     }
@@ -723,7 +744,8 @@ impl Node {
         self.poll_result.origins.step
     }
 
-    /// Returns the origin of the pending request at index `at`, if an external program sent it.
+    /// Returns where the pending request at index `at` is in the recording of an external program,
+    /// or `None` if no such program sent it.
     pub(crate) fn request_origin(&self, at: usize) -> Option<RequestOrigin> {
         let HostRequest::Client(session, _) = self.host_request(at) else {
             return None;
@@ -732,7 +754,8 @@ impl Node {
         origins.find_map(|(local, origin)| (local == session).then_some(*origin))
     }
 
-    /// Returns the call of a session's method that made the pending request at index `at`.
+    /// Returns the source location of the call, such as `Session::execute`, that made the pending
+    /// request at index `at`.
     pub(crate) fn caller(&self, at: usize) -> Option<&'static std::panic::Location<'static>> {
         self.poll_result.pending[at].caller.0
     }

@@ -13,7 +13,8 @@ use rowlock_model::schedule::Choice;
 
 use super::hash::StateKey;
 
-/// The id of an interned sleep set. Id 0 is the empty set.
+/// The id of an interned sleep set. A sleep set contains the choices that need not be explored in a
+/// state, because an equivalent order has been explored already. Id 0 is the empty set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SleepSetId(pub(crate) u32);
 
@@ -25,20 +26,21 @@ impl SleepSetId {
 /// The states that a search has visited.
 #[derive(Debug)]
 pub(crate) enum Visited {
-    /// Those of a search on one thread. Their ids count from 0.
+    /// The states of a search on one thread. Their ids count from 0.
     Local(StateTable),
-    /// Those of all threads of a search.
+    /// The states of a parallel search, which all its threads share.
     Shared(Arc<SharedTable>),
 }
 
 /// The action that a search must take in a state that it has reached.
 #[derive(Debug)]
 pub(crate) enum Visit {
-    /// Check and expand it, because it is new.
+    /// The state is new. Check its properties and explore its choices.
     First,
-    /// Explore these choices, which were asleep in all earlier visits.
+    /// The state is known, but every earlier visit skipped these choices because they were in its
+    /// sleep set. Explore them now.
     Again(Vec<Choice>),
-    /// Backtrack.
+    /// The state is known, and nothing is left to explore in it. Backtrack.
     Skip,
 }
 
@@ -46,12 +48,15 @@ pub(crate) enum Visit {
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) state: u32,
-    /// Whether the state was on the stack of some thread. Known only if there are sleep sets.
+    /// Whether the state was still being explored, that is, on the depth-first stack of some
+    /// thread. Always `false` unless the caller passed a sleep set.
     pub(crate) was_open: bool,
     pub(crate) visit: Visit,
 }
 
-/// The choices that have woken up in a state, and its remaining sleep set.
+/// The result of reaching a known state with another sleep set: the choices that earlier visits
+/// skipped and that must be explored now, and the set of those that remain skipped. `None` if there
+/// is nothing to explore.
 type Woken = Option<(Vec<Choice>, SleepSetId)>;
 
 impl Default for Visited {
@@ -83,8 +88,10 @@ impl Visited {
 
     /// Looks up a state and records the visit, in one atomic operation.
     ///
-    /// A search with reductions passes the state's sleep set, and must [`close`](Self::close) every
-    /// visit that it does not skip. If the state is known, `wake` gets its stored sleep set.
+    /// A search with reductions passes `asleep`, the set of choices that this visit need not
+    /// explore (its sleep set), and must [`close`](Self::close) every visit that it does not skip.
+    /// If the state is known, `wake` is called with the sleep set that is stored for it, and
+    /// returns the choices that must now be explored after all.
     #[inline(always)]
     pub(crate) fn arrive(
         &mut self,
@@ -98,8 +105,10 @@ impl Visited {
         }
     }
 
-    /// Returns the arrival at a known state, without recording it, if `is_covered` accepts the
-    /// state's sleep set. The search must use reductions.
+    /// Looks up a state without recording a visit. If the state is known and `is_covered` returns
+    /// true for its stored sleep set (the choices that its visits have skipped), returns an
+    /// `Arrival` that skips the state. Only a search that passes sleep sets to `arrive` may call
+    /// this.
     pub(crate) fn find_covering(
         &self,
         key: StateKey,
@@ -115,7 +124,7 @@ impl Visited {
         }
     }
 
-    /// Records that a visit has left the stack.
+    /// Records that the depth-first search has finished a visit of `state` and backtracked from it.
     #[inline]
     pub(crate) fn close(&mut self, state: u32) {
         match self {
@@ -132,9 +141,11 @@ impl Visited {
 #[derive(Debug, Default)]
 pub(crate) struct StateTable {
     ids: VisitedTable,
-    /// For each state, the choices that were asleep in all of its visits.
+    /// For each state, the choices that all of its visits have skipped, which is the intersection
+    /// of their sleep sets.
     sleep_sets: Vec<SleepSetId>,
-    /// For each state, the number of its visits that are on a stack.
+    /// For each state, the number of its visits that are still in progress, on the depth-first
+    /// stack of any thread.
     open: Vec<u16>,
 }
 
@@ -235,7 +246,7 @@ impl SharedTable {
 }
 
 fn shard_of(key: StateKey) -> u32 {
-    // A hash table uses the lowest and the highest bits.
+    // Use the middle bits, because the hash table within a shard uses the lowest and the highest.
     (key.hash64() >> 40) as u32 % SHARDS
 }
 

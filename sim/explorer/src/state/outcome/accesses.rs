@@ -1,9 +1,15 @@
-//! Records the statements and commits on the current path, if a lost update could leave no trace in
-//! the outcome.
+//! Records the statements and commits of the current run, in order to detect lost updates that the
+//! final rows do not reveal.
 //!
-//! The record itself is not part of the state, because it orders independent steps. Instead the tally
-//! of a process has what it has read from the watched columns, and the rows that it has replaced. So a
-//! path with a stale write never merges with one that has none, even if both leave the same values.
+//! For example, if two requests each overwrite a column with a random token, the final row looks
+//! the same whether or not one of them relied on a stale read. The `no race` check calls such
+//! columns *watched*, and nothing is recorded unless there is one.
+//!
+//! The record is not part of the state, because it depends on the order of independent steps and
+//! would keep equivalent states from being merged. Instead, the `Tally` of each process contains
+//! hashes of what it has read from the watched columns, and of the rows that it has replaced. A run
+//! with a stale write is therefore never merged with one that has none, even if both leave the same
+//! values.
 
 use std::sync::Arc;
 
@@ -39,7 +45,8 @@ impl GlobalState {
         race.accesses.push(access);
     }
 
-    /// Records the response to some SQL.
+    /// Records a successful statement and its results, if the `no race` check needs them to detect
+    /// a lost update.
     pub(super) fn record_statement(&mut self, conn: usize, sql: &Arc<str>, response: &Response) {
         if self.watched_tables().next().is_some() && response.error().is_none() {
             let client = (self.state.connections[conn].process.into(), conn);
@@ -51,7 +58,8 @@ impl GlobalState {
     /// Records that the current step of a process has committed a write.
     pub(super) fn record_commit(&mut self, process: usize) {
         let watched = Vec::from_iter(self.watched_tables().cloned());
-        // The end of the run reports a table that cannot be read.
+        // An error in reading the tables can be ignored here, because they are read again at the
+        // end of the run, which reports it.
         if !watched.is_empty()
             && let Some(conn) = self.effects.session
             && let Ok(tables) =
@@ -63,7 +71,9 @@ impl GlobalState {
         }
     }
 
-    /// Returns the digests of the rows that the previous commit has left, and that `tables` lack.
+    /// Returns the hashes of the rows that the latest commit has updated or deleted. These are the
+    /// rows that existed after the previous commit, or initially, and are missing from the current
+    /// contents, `tables`.
     fn replaced_rows(&mut self, tables: &[Table]) -> Vec<u64> {
         let race = self.race();
         let previous = race.accesses.iter().rev().find_map(|access| match access {

@@ -1,6 +1,8 @@
 //! Tracks the outcome of the current run: its rows, and the events and answers of its processes.
 //!
-//! This module only records facts. `property::race` compares them with those of the serial runs.
+//! An *answer* is the result of a process as its caller sees it, such as an exit status or an HTTP
+//! response. This module only records outcomes. `property::race` compares them with those of the
+//! *serial runs*, in which the processes run one after another.
 
 mod accesses;
 pub(crate) mod serial_results;
@@ -18,7 +20,8 @@ use self::tally::Tally;
 use super::global::{GlobalState, PathAbort, Phase};
 use crate::program::ProcessSpec;
 
-/// What is kept in order to tell the outcome of a run. Undo does not affect it.
+/// The data that the `no race` check needs to determine the outcome of a run, and to compare it
+/// with the runs in which the processes run one after another. Backtracking does not restore it.
 #[derive(Default)]
 pub(crate) struct OutcomeTracker {
     pub(crate) specs: Vec<ProcessSpec>,
@@ -27,13 +30,16 @@ pub(crate) struct OutcomeTracker {
     pub(crate) start_micros: i64,
     pub(crate) serial_results: SerialResults,
     tallies: FxHashMap<u64, Tally>,
-    /// The digest of the tally after a response, by that of the tally before and of the exchange.
+    /// A cache for `tally_response`. It maps a hash of a process's `Tally`, a statement and its
+    /// response to the hash of the tally that results from recording that statement.
     pub(crate) successors: FxHashMap<u128, u64>,
     /// The server's count of writes before the current step.
     writes_before_step: u64,
-    /// The names of the columns, by the query that reads a table.
+    /// The cached column names of each table, keyed by the query that reads the table.
     columns: FxHashMap<String, Arc<[Arc<str>]>>,
-    /// The accesses on the current path, and the length of the path at each.
+    /// The statements and commits of the current run, if they are needed to detect a lost update
+    /// (see `accesses`). `access_steps` has the length of the path at each entry, so that the
+    /// entries of undone steps can be dropped.
     pub(crate) accesses: Vec<Access>,
     access_steps: Vec<usize>,
 }
@@ -52,13 +58,14 @@ impl OutcomeTracker {
 }
 
 impl GlobalState {
-    /// Returns the tracker, which must exist.
+    /// Returns the data of the `no race` check. Panics if that check is not enabled.
     pub(crate) fn race(&mut self) -> &mut OutcomeTracker {
         self.race.as_mut().expect("outcomes are compared")
     }
 
-    /// Returns the names of the columns of a query. `count` is their number, or 0 if the query has no rows.
-    /// The names are remembered only for runs in which no process `has_changed_schema`.
+    /// Returns the names of the result columns of the query `sql`. `count` is the number of columns
+    /// in its rows, or 0 if it has returned no rows. The names are cached, except in a run in which
+    /// a process has changed the schema (`has_changed_schema`).
     fn column_names(
         &mut self,
         sql: &str,
@@ -120,7 +127,8 @@ impl GlobalState {
         Ok(tables)
     }
 
-    /// Returns the outcome of the current state.
+    /// Returns the outcome of the run so far: the committed rows, the emitted events, and each
+    /// process's writes and answers (such as its exit status or its HTTP responses).
     pub(crate) fn current_run(&mut self) -> Result<Run, PathAbort> {
         let mut events = Vec::new();
         let mut processes = Vec::new();

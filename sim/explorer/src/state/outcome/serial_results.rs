@@ -1,5 +1,9 @@
-//! The results of the serial runs. `property::race` fills them in and reads them. They are kept with the
-//! state because a step depends on them: they tell which tables to watch, and whether runs are judged.
+//! The results of the *serial runs*, in which the processes run one after another. They define the
+//! correct outcomes for the `no race` check.
+//!
+//! `property::race` fills them in and reads them. They are stored with the state because each step
+//! depends on them: they determine for which tables reads and writes are recorded, and whether runs
+//! can be checked at all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,44 +13,60 @@ use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::{Oracle, Run};
 
-/// The serial runs, with which other runs are compared.
+/// The results of running the processes one after another in every order (the *serial runs*). The
+/// `no race` check compares each concurrent run with them.
 #[derive(Default)]
 pub(crate) struct SerialResults {
     /// The tables and columns that are not compared.
     pub(crate) ignore: Vec<String>,
-    /// The plans that the serial runs have used, once there are any runs.
+    /// The alternative query plans that the serial runs have used, or `None` until those runs have
+    /// been made.
     pub(crate) plans: Option<Vec<PlanChoice>>,
     pub(crate) oracle: Option<Oracle>,
-    /// The serial runs in which all processes have run.
+    /// The serial runs that have reached the end of every process, as opposed to those of only the
+    /// first few processes of an order.
     pub(crate) complete_runs: Vec<Run>,
-    /// The number of turns in such a run.
+    /// The greatest number of *turns* in a serial run. A turn is the work of one process, or of one
+    /// request to an HTTP server.
     pub(crate) turns: usize,
-    /// Why there is no oracle, unless the serial runs are still in progress.
+    /// The reason why the serial runs could not be completed, so that `oracle` is `None` and no run
+    /// can be compared with them. It is `None` if they have succeeded or are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
-    /// A process that never ends when it runs after all others. Such a run cannot be judged.
+    /// The name of a process that keeps taking steps forever when it runs after all others have
+    /// finished. That order has no outcome to compare with, so the check cannot pass.
     pub(crate) looping: Option<Arc<str>>,
-    /// The oracle for runs in which the clock has jumped, once there has been one.
+    /// A more lenient copy of `oracle` that ignores values derived from the clock. It is used for
+    /// runs in which the clock has jumped ahead, as when a process is paused, and is created for
+    /// the first such run.
     pub(crate) after_jump: Option<Oracle>,
-    /// The serial runs with a series of jumps of the clock, by their lengths in microseconds.
+    /// Further serial runs in which the clock jumps ahead between processes, keyed by the lengths
+    /// of the jumps in microseconds. A concurrent run in which a lease expires, for example, is
+    /// compared with serial runs in which as much time passes.
     pub(crate) jumps: BTreeMap<Vec<i64>, JumpRuns>,
-    /// How often such runs have been wanted. Each time, the search starts again.
+    /// The number of times that a run has needed an entry of `jumps` that did not exist yet. Each
+    /// time, the search restarts in order to make those serial runs from the initial state.
     pub(crate) jump_requests: usize,
-    /// Whether a run that needs such runs counts as a violation instead. The other threads of a search
-    /// then leave it to the first one.
+    /// Whether a run that would need an entry of `jumps` is reported as a violation instead. This
+    /// is set on the helper threads of a parallel search. Their violations are not final, because
+    /// the calling thread checks each one again, and can make the missing serial runs.
     pub(crate) omits_jumps: bool,
 }
 
-/// The serial runs with a series of jumps of the clock, placed between the turns in every way.
+/// The status of the serial runs for one series of clock jumps. In these runs, the processes run
+/// one after another, and the jumps are placed between them in every possible way.
 pub(crate) enum JumpRuns {
-    /// They must be run once the explorer is back in the initial state.
+    /// The runs are needed, and will be made once the search is back in the initial state.
     Wanted,
-    /// The programs could not be started often enough, which voids the current search.
+    /// The runs could not be made, because the limit on the number of times that programs are
+    /// started was reached. The result of the current search is then not valid.
     Refused,
-    /// This oracle accepts them too.
+    /// The runs have been made. This oracle (the set of correct outcomes) includes their outcomes
+    /// as well as those of the ordinary serial runs.
     Known(Box<Oracle>),
 }
 
-/// A step of a serial run.
+/// A step of a run in which the processes run one after another, recorded so that the run can be
+/// repeated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Take(Choice),

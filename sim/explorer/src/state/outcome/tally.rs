@@ -1,8 +1,10 @@
-//! The part of an outcome that each process accumulates.
+//! The *tally* of a process: its contribution to the outcome of a run, which the `no race` check
+//! compares. It includes the events that the process has emitted, its answers (such as an exit
+//! status or HTTP responses), and a summary of its writes and conflicts.
 //!
-//! A process's state holds only the digest of its tally. A tally has no trace of the order of
-//! independent steps and no number that depends on the position of its process, so the reductions
-//! merge and permute states as they do without the check.
+//! A process's state holds only the hash of its tally. A tally depends neither on the order of
+//! independent steps nor on the index of its process, so it does not keep the reductions from
+//! merging and permuting states.
 
 use std::collections::BTreeSet;
 
@@ -20,25 +22,28 @@ use crate::state::hash::digest_of;
 pub(crate) struct Tally {
     pub(crate) events: Vec<Event>,
     pub(crate) answers: Vec<Answer>,
-    /// Whether a fault has kept it from doing its work: one of its tasks was canceled, or it is a script
-    /// and has lost a connection.
+    /// Whether an injected fault has kept the process from doing its work: one of its tasks was
+    /// canceled, or it is a script and has lost a connection.
     pub(crate) is_interrupted: bool,
-    /// The answer of a script that has stopped at an error which it does not handle.
+    /// The result to report for a script (a process of a scenario file) that has stopped at an
+    /// unhandled error.
     pub(crate) script_failure: Option<Answer>,
     /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
     pub(crate) writes: u32,
     pub(crate) summary: StatementSummary,
-    /// The digests of what it has read from the watched columns, and of the rows that it has replaced
-    /// in their tables. See [`super::accesses`].
+    /// Hashes of the results that the process has read from *watched* columns, and of the rows that
+    /// it has replaced in their tables. A column is watched if its final value cannot reveal a lost
+    /// update, as with a random token. See [`super::accesses`].
     pub(crate) seen: BTreeSet<u64>,
-    /// The same in all processes.
+    /// How far the clock has advanced in this run. Every process's tally has the same value.
     pub(crate) elapsed: Elapsed,
 }
 
 /// The advances of the clock in a run, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Elapsed {
-    /// The length of each pause, and of each advance that has used the clock budget.
+    /// The length of each *jump*: an advance that no process has waited for, such as the pause of a
+    /// program or an advance that counts against `Bounds::clock`.
     pub(crate) jumps: Vec<i64>,
     /// The sum of the other advances, which end sleeps and timeouts.
     pub(crate) waits: i64,
@@ -47,9 +52,10 @@ pub(crate) struct Elapsed {
 /// The reason for an advance of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lapse {
-    /// A pause begins, or the clock budget is used.
+    /// The clock jumps ahead although no process has waited for that, for example because a program
+    /// is stalled or the advance counts against `Bounds::clock`.
     Jump,
-    /// A pause goes on.
+    /// A program that was already stalled stays so, which lengthens the previous jump.
     LongerJump,
     /// A sleep or a timeout ends.
     Wait,
@@ -89,11 +95,12 @@ impl GlobalState {
     pub(super) fn update_tally(&mut self, process: usize, change: impl FnOnce(&mut Tally)) {
         let mut new = self.tally(process);
         change(&mut new);
-        // A server's answers are its responses.
+        // For an HTTP server, only its responses count as answers, and not its exit status.
         if new.answers.iter().any(|answer| answer.request.is_some()) {
             new.answers.retain(|answer| answer.request.is_some());
         }
-        // Counting would keep a loop from returning to a state. A program never does.
+        // Cap the counts at 1, because growing counts would keep a loop from ever returning to a
+        // known state. An external program never returns to one anyway, so its counts stay exact.
         if !self.config.actors[process].is_external {
             new.writes = new.writes.min(1);
             new.summary.saturate();
@@ -127,19 +134,22 @@ impl GlobalState {
         spec.steps.iter().find(|step| step.name == *label)
     }
 
-    /// Returns the answer of a script if the `error` of its pending request stops it.
+    /// Returns the result to record for a script if `error`, the response to its pending `request`,
+    /// stops it. Returns `None` if the step ignores or retries that error.
     fn script_failure(&self, process: usize, request: u32, error: &DbError) -> Option<Answer> {
         let step = self.pending_step(process, request)?;
         let is_handled = step.continues_on_error || step.retried_errors.contains(&error.class);
         (!is_handled).then(|| Answer::of_stopped_script(error))
     }
 
-    /// Adds the events and answers of the node that a process has just entered.
+    /// Adds to a process's tally (its part of the run's outcome) the events that it has emitted and
+    /// the answers, such as HTTP responses, that it has given in its latest step.
     pub(crate) fn tally_node(&mut self, process: usize) {
         if self.race.is_none() {
             return;
         }
-        // The events of a script exist only for the properties of its scenario.
+        // A script emits events only for the properties of its scenario, so they are not part of
+        // the outcome.
         let is_script = self.is_script(process);
         let node = self.node(process);
         let emitted = node
@@ -148,7 +158,8 @@ impl GlobalState {
             .filter(|e| !is_script && *e.name != *http::Response::STEP);
         let mut events: Vec<Event> = emitted.map(|e| Event::new(&e.name, &e.values)).collect();
         let mut answers = node.answers().to_vec();
-        // A program that may fail gives such an answer without reporting a failure.
+        // A failed answer without a reported failure comes from a program that is allowed to fail
+        // (`may_fail`). Mark it as acceptable.
         for answer in &mut answers {
             answer.is_excused = answer.is_failure() && node.failure().is_none();
         }
@@ -160,7 +171,8 @@ impl GlobalState {
         }
     }
 
-    /// Adds the response to a request that is still pending.
+    /// Adds a statement and its `response` to the tally of its process, which the `no race` check
+    /// compares. Must be called before the response is delivered, while `request` is still pending.
     pub(crate) fn tally_response(&mut self, request: u32, conn: usize, response: &Response) {
         let connection = self.state.connections[conn];
         let process = usize::from(connection.process);
@@ -181,7 +193,8 @@ impl GlobalState {
             accepts_error: error
                 .and_then(|_| self.pending_step(process, request))
                 .is_some_and(|step| step.continues_on_error),
-            // The count also grows if an `UPDATE` leaves a row as it is.
+            // MySQL can report 0 affected rows for an `UPDATE` that matches a row without changing
+            // it. The server's count of writes grows in that case too, so use that instead.
             has_matched: dialect == Dialect::MySql
                 && self.write_count() > self.race().writes_before_step,
             is_in_transaction: connection.client != ClientState::Lost
@@ -235,7 +248,8 @@ impl GlobalState {
         self.db.tracer().map_or(0, |tracer| tracer.write_count())
     }
 
-    /// Prepares to tally a step that is about to be added to the path.
+    /// Prepares to record a step for the `no race` check: drops the records of undone steps, and
+    /// saves the count of committed writes, which `end_tallied_step` compares.
     pub(crate) fn begin_tallied_step(&mut self) {
         self.truncate_accesses();
         self.race().writes_before_step = self.write_count();
