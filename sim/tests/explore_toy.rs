@@ -476,7 +476,10 @@ fn a_nondeterministic_process_is_reported() {
         .to_string();
     assert_eq!(
         text,
-        "process `flaky-1` is not deterministic: it behaved differently after the same history\n\
+        "process `flaky-1` is not deterministic: it behaved differently in two runs in which it \
+         received the same responses; make sure that it does not depend on the real time, on \
+         random numbers from outside Rowlock, on static variables or on the iteration order of a \
+         `HashMap`\n\
          history:\n  start\nfirst run:  claim\nsecond run: commit"
     );
 }

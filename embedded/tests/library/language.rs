@@ -187,7 +187,11 @@ fn a_process_that_waits_forever_is_stuck_or_noted() {
     let idle = "{ name = 'wake', wait_for = 'notification', may_wait_forever = true }";
     let found = check(&after_pick("", idle, "")).expect("the scenario is valid");
     assert_eq!(found.verdict, Verdict::Holds);
-    assert_eq!(found.notes[0].to_string(), "`a` never wakes up from `wake`");
+    assert_eq!(
+        found.notes[0].to_string(),
+        "`a` never wakes up from `wake`, because the signal or notification that it waits for \
+         never arrives"
+    );
 }
 
 #[test]

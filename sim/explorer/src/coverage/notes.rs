@@ -55,8 +55,9 @@ impl ActiveExploration {
     fn schema_change_on_connect(&self) -> Option<String> {
         let name = self.process_that_changed(ConnectChange::Schema)?;
         Some(format!(
-            "the connect script of `{name}` changes the schema, but no other process runs at that \
-             time; make the change a step to check a first start, or do it in the setup"
+            "the connect script of `{name}` changes the schema, but connect scripts run one after \
+             another, so races of that change were not checked; move it into a step to check it, \
+             or into the setup if it cannot race"
         ))
     }
 
@@ -67,8 +68,9 @@ impl ActiveExploration {
     fn journal_mode_note(&self) -> Option<Note> {
         let name = self.process_that_changed(ConnectChange::JournalMode)?;
         Some(Note::assumption(format!(
-            "the connect script of `{name}` switches the journal mode while no other process runs, so a \
-             conflict at that moment is not checked; make the switch a step to check a first start"
+            "the connect script of `{name}` switches the journal mode, but connect scripts run one \
+             after another, so a conflict during the first switch was not checked; move the \
+             `PRAGMA` into a step to check it"
         )))
     }
 
@@ -124,10 +126,12 @@ impl ActiveExploration {
             notes.extend(coverage.canceled_timer_notes(bounds));
             if *left_asleep && coverage.endless_sleep(bounds).is_none() {
                 let note = Note::assumption(format!(
-                    "some runs are cut off while `{}` is asleep, so their end is not checked; ",
+                    "some runs are cut off while `{}` is asleep, so their end is not checked; to \
+                     follow them further, raise ",
                     coverage.spec.name
                 ));
-                notes.push(note.setting(Setting::SleepBound, format!(" is {}", bounds.sleeps)));
+                let current = format!(", which is {}", bounds.sleeps);
+                notes.push(note.setting(Setting::SleepBound, current));
             }
             if bounds.clock == 0 {
                 notes.extend(coverage.frozen_clock_note(dialect, has_slept));
@@ -146,19 +150,23 @@ impl ActiveExploration {
         notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
         if self.global.findings.has_skipped_deadlines {
             notes.push(Note::assumption(
-                "a comparison with the clock changes its result again and again, and the clock \
-                 stops only at the first few of these times",
+                "a comparison with the clock changes its result again and again as time passes; \
+                 only the first few of these changes were checked, so a race at a later one can be \
+                 missed",
             ));
         }
         if self.global.findings.has_longer_timeouts {
-            let note =
-                Note::assumption("a timeout on the server never expires, because it exceeds ");
+            let note = Note::assumption(
+                "a timeout on the server is too long to expire in this check; to check what \
+                 happens when it does, raise ",
+            );
             notes.push(note.setting(Setting::MaxDelay, ""));
         }
         if bounds.preemptions == 0 && self.global.db.has_contended_tables() {
             notes.push(Note::assumption(
                 "statements are not interrupted between their table locks, so a deadlock between a \
-                 schema change and a single statement can be missed",
+                 schema change and a single statement can be missed; to check that, leave the \
+                 granularity at `row` and `bounds.preemptions` above 0",
             ));
         }
         notes.extend(self.pool_note());
@@ -166,9 +174,10 @@ impl ActiveExploration {
         if self.checks.left_to_server_timer && bounds.clock > 0 {
             let note = Note::assumption(
                 "some runs are cut off while a statement waits for a sleep in SQL or for a server \
-                 timeout, so their end is not checked; ",
+                 timeout, so their end is not checked; to follow them further, raise ",
             );
-            notes.push(note.setting(Setting::ClockBound, format!(" is {}", bounds.clock)));
+            let current = format!(", which is {}", bounds.clock);
+            notes.push(note.setting(Setting::ClockBound, current));
         }
         notes.extend(self.reduction_notes());
         notes
@@ -287,19 +296,26 @@ impl Coverage<'_> {
     /// Describes a sleep that keeps the code after it from ever running.
     fn endless_sleep(&self, bounds: &Bounds) -> Option<String> {
         let name = &self.spec.name;
-        let advice = format!("`bounds.sleeps` is {}", bounds.sleeps);
+        let advice = format!(
+            "to let more sleeps end, raise `bounds.sleeps`, which is {}",
+            bounds.sleeps
+        );
         let is_endless =
             |entry: &&SleepCoverage| entry.sleep.micros > 0 && !entry.ended && !entry.canceled;
         if let Some(entry) = self.sleeps.iter().find(is_endless) {
             return Some(format!(
-                "`{name}` never wakes up from {}; {advice}",
+                "`{name}` never wakes up from {}, so the code after it was not checked; {advice}",
                 entry.name()
             ));
         }
         // Every sleep has ended in some run, but a process that sleeps in a loop can still use up
         // its sleeps before it reaches the code after the loop.
-        (self.stays_asleep && !self.finishes)
-            .then(|| format!("`{name}` never finishes, because it is left asleep; {advice}"))
+        (self.stays_asleep && !self.finishes).then(|| {
+            format!(
+                "`{name}` never finishes, because it is still asleep when the run is cut off; \
+                 {advice}"
+            )
+        })
     }
 
     /// Returns a note for each timer that was always canceled before it fired.
@@ -315,9 +331,10 @@ impl Coverage<'_> {
             let process = &self.spec.name;
             let timer = entry.name();
             Note::coverage(format!(
-                "`{process}` always cancels {timer} before it ends; "
+                "`{process}` always cancels {timer} before it ends, so what happens when it ends \
+                 was not checked; try raising "
             ))
-            .setting(bound, format!(" is {value}"))
+            .setting(bound, format!(", which is {value}"))
         };
         self.sleeps.iter().filter(never_fires).map(note).collect()
     }
@@ -334,7 +351,10 @@ impl Coverage<'_> {
             if is_idle && !statement.succeeded && statement.error.is_none() {
                 let step = statement.name();
                 let process = &self.spec.name;
-                return Some(format!("`{process}` never wakes up from `{step}`"));
+                return Some(format!(
+                    "`{process}` never wakes up from `{step}`, because the signal or notification \
+                     that it waits for never arrives"
+                ));
             }
             let (verb, error) = if statement.succeeded {
                 ("can fail", statement.invalid.as_ref()?)

@@ -30,7 +30,8 @@ impl ActiveExploration {
                 }
             };
             notes.push(Note::assumption(format!(
-                "{} {}, which turns off {reductions} and may enlarge the search",
+                "{} {}, which turns off {reductions} (see `--reduce`); the search then skips fewer \
+                 equivalent states, and may take longer",
                 self.describe_sql(&group[0].sql),
                 describe(&observed),
             )));
@@ -103,6 +104,6 @@ fn describe(observed: &[Observed]) -> &'static str {
         () if observed.contains(&Observed::Diagnostics) => {
             "reads the row count, insert ID or warnings of an earlier statement"
         }
-        () => "can tell sessions apart",
+        () => "depends on the identity of a session, such as its ID",
     }
 }

@@ -307,7 +307,9 @@ impl RunningProcess {
             polls += 1;
             if polls > POLLS_MAX {
                 self.finish = Some(Completion::Stuck(format!(
-                    "it was polled {POLLS_MAX} times without making or awaiting a request"
+                    "it seems to be in a busy loop: its futures were polled {POLLS_MAX} times in a \
+                     row without waiting for a statement or a sleep; make the loop wait with \
+                     `Host::sleep`"
                 )));
                 break;
             }
@@ -423,8 +425,9 @@ impl RunningProcess {
                 Completion::TaskDeadlock
             } else {
                 Completion::Stuck(
-                    "it waits for something that is neither a request to its session or host nor \
-                     another task of the process"
+                    "it awaits something that Rowlock does not control, such as a Tokio timer or \
+                     real I/O; await only its sessions, its `Host` and its own tasks, and use \
+                     `Host::sleep` to sleep"
                         .to_owned(),
                 )
             });

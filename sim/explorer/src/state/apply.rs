@@ -342,7 +342,9 @@ impl GlobalState {
         let local = self.node(process).sessions;
         if self.state.connections.len() >= CONNECTIONS_MAX {
             return Err(PathAbort::Error(ExploreError::TooMany(format!(
-                "process `{}` opens too many sessions; bound its number of rounds",
+                "process `{}` opens too many sessions: all processes together may open \
+                 {CONNECTIONS_MAX} in one run; make it reuse its connections, or, if it repeats \
+                 its steps, limit that with `bounds.rounds`",
                 self.config.actors[process].name
             ))));
         }
@@ -851,7 +853,8 @@ impl GlobalState {
         });
         if let Some(feature) = lost.or(self.db.tracer().is_none().then_some("this database")) {
             return Err(PathAbort::unsupported(format!(
-                "anomaly detection for {feature}"
+                "the anomaly checks, such as `no G2`, cannot be used with {feature}; use the \
+                 guarantee `no race` instead"
             )));
         }
         if history.add(&self.traces, self.config.first_session) {

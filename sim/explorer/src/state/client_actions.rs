@@ -81,8 +81,9 @@ impl GlobalState {
             };
             if (old.signals >> shift) & PENDING_MAX == PENDING_MAX {
                 return Err(PathAbort::unsupported(format!(
-                    "more than {PENDING_MAX} occurrences of the signal `{name}` are pending for \
-                     `{}`; limit the rounds of its sender",
+                    "the signal `{name}` was sent more than {PENDING_MAX} times without `{}` \
+                     consuming it, which Rowlock does not support; limit how often the sender \
+                     repeats its steps with `bounds.rounds`",
                     self.config.actors[receiver].name
                 )));
             }
@@ -121,7 +122,8 @@ impl GlobalState {
             .protocol()
             .filter(|server| is_declared && !server.has_pooler())
         else {
-            let feature = "a notification outside a scenario for PostgreSQL without a pooler";
+            let feature = "waiting for a notification is supported only in the steps of a scenario \
+                           file, on PostgreSQL and without a pooler";
             return Err(PathAbort::unsupported(feature.to_owned()));
         };
         let notification = server.take_kept_notification(session);

@@ -343,7 +343,9 @@ impl GlobalState {
             }
             let changes = found.expect("the fragment has been tried");
             if interrupt::is_pending() {
-                interrupt::attribute(|| "the search for deadlines".to_owned());
+                interrupt::attribute(|| {
+                    "the search for the times at which clock comparisons change".to_owned()
+                });
                 cache.by_comparisons.clear();
                 cache.by_anchor.clear();
                 break;

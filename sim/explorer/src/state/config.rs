@@ -141,7 +141,8 @@ impl Actor {
         }
         if signals.len() > SIGNALS_MAX {
             return Err(PathAbort::unsupported(format!(
-                "`{}` waits for more than {SIGNALS_MAX} different signals",
+                "`{}` waits for more than {SIGNALS_MAX} different signals, which Rowlock does not \
+                 support; use fewer signal names in its `wait_for` steps",
                 spec.name
             )));
         }

@@ -172,7 +172,10 @@ impl GlobalState {
         }
         Err(PathAbort::Error(ExploreError::Actor {
             process: self.config.actors[process].name.to_string(),
-            detail: "its step function repeats without making a request".to_owned(),
+            detail: format!(
+                "it repeated its steps {EMPTY_ROUNDS_MAX} times without sending a statement or \
+                 sleeping; make each round do one of these, or end the loop"
+            ),
         }))
     }
 

@@ -26,7 +26,7 @@ impl GlobalState {
                 format!("{} is given server connection {}", session(s), backend + 1)
             }
             Choice::Deadlock(s) => format!("{} finds a deadlock", session(s)),
-            Choice::Expire(s) => format!("a timer of {}", session(s)),
+            Choice::Expire(s) => format!("a server timeout of {}", session(s)),
             Choice::Crash(p) => format!("{} crashes", process(p)),
             Choice::DetectDisconnect(s) => {
                 format!("the server detects the disconnect of {}", session(s))
@@ -35,11 +35,17 @@ impl GlobalState {
             Choice::LoseConnection(p, r, loss) => {
                 format!("{} request {} lost: {loss}", process(p), r.0)
             }
-            Choice::RunLate(s) => format!("the late statement of {}", session(s)),
+            Choice::RunLate(s) => format!(
+                "the statement of {} that arrives after its connection was lost",
+                session(s)
+            ),
             Choice::Advance(by) => format!("the clock advances by {by} us"),
             Choice::Cancel(p, r) => format!("{} request {} canceled", process(p), r.0),
             Choice::Preempt(run, point) => {
-                format!("{} until point {point}", self.describe(run.into()))
+                format!(
+                    "{} (interrupted at its preemption point {point})",
+                    self.describe(run.into())
+                )
             }
         }
     }

@@ -355,7 +355,8 @@ impl GlobalState {
         let sessions = total(|spec| spec.count.saturating_mul(spec.sessions));
         if processes > 200 || sessions > 200 {
             return Err(PathAbort::Error(ExploreError::TooMany(format!(
-                "{processes} processes with {sessions} sessions; at most 200 of each"
+                "there are {processes} processes with {sessions} sessions, but Rowlock supports at \
+                 most 200 of each; use fewer processes, or fewer sessions in each"
             ))));
         }
         let mut actors = Vec::new();
@@ -1047,7 +1048,9 @@ fn set_up_session(
         Progress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
         Progress::Done(Response::Exec(Ok(_))) => None,
         Progress::Blocked | Progress::Paused => {
-            Some(DbError::unsupported("a connect script that waits", None))
+            let feature = "a connect script that waits, as for a lock or in a sleep; move the \
+                           statement that waits into a step";
+            Some(DbError::unsupported(feature, None))
         }
     };
     match error {

@@ -329,11 +329,15 @@ fn is_concurrency_error(response: &Response) -> bool {
 /// uses `feature`.
 pub(crate) fn unsupported(feature: &str) -> PathAbort {
     let guarantee = Guarantee::Serializable;
-    PathAbort::unsupported(format!("the guarantee `{guarantee}` with {feature}"))
+    PathAbort::unsupported(format!(
+        "the guarantee `{guarantee}` cannot be checked with {feature}; use the guarantee `no race` \
+         instead"
+    ))
 }
 
-pub(crate) const INEXACT: &str = "a script or a chain of transactions, in an execution that has no serial order if they \
-     stay together";
+pub(crate) const INEXACT: &str = "several transactions in one script, `CALL` or chain, or a script \
+    that stopped halfway, because Rowlock cannot split these when it looks for an equivalent run \
+    with one transaction at a time";
 
 impl GlobalState {
     /// Starts logging committed transactions. Must be called before the processes start.

@@ -34,6 +34,10 @@ use crate::runtime::{
     Program, RequestOrigin, RunningProcess, Wake, response_outcome,
 };
 
+/// The remedy in the error for a process that is not deterministic.
+const DETERMINISM_ADVICE: &str = "make sure that it does not depend on the real time, on random \
+    numbers from outside Rowlock, on static variables or on the iteration order of a `HashMap`";
+
 /// The id of a trie node. A node identifies one history, the sequence of inputs that a process has
 /// received, and so the state that the process is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -563,7 +567,10 @@ impl Trie {
             Some(_) => {
                 return Err(ExploreError::nondeterministic(
                     &origin.context.name,
-                    "it read the clock or its name in one run but not in another".to_owned(),
+                    format!(
+                        "it read the clock, its name or a random number in one run but not in \
+                         another, although it had received the same responses; {DETERMINISM_ADVICE}"
+                    ),
                 ));
             }
             None => match &origin.parent {
@@ -630,7 +637,10 @@ impl Trie {
         first: &PollResult,
         second: &PollResult,
     ) -> String {
-        let mut text = String::from("it behaved differently after the same history\nhistory:\n");
+        let mut text = format!(
+            "it behaved differently in two runs in which it received the same responses; \
+             {DETERMINISM_ADVICE}\nhistory:\n"
+        );
         for id in path {
             match &self.node(*id).origin.parent {
                 Parent::Start(local) if *local == 0 => text.push_str("  start\n"),
@@ -791,7 +801,7 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
 
 fn describe_event(before: &Node, event: &ProcessInput) -> String {
     let (id, kind) = match event {
-        ProcessInput::Cancel(id) => (*id, "cancelled".to_owned()),
+        ProcessInput::Cancel(id) => (*id, "canceled".to_owned()),
         ProcessInput::Response(id, response) => (*id, describe_response(response)),
     };
     match before
