@@ -8,6 +8,7 @@ use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
 use rowlock_model::cause::{Change, ChangeKind};
 use rowlock_model::inspection::LockEntry;
 use rowlock_model::schedule::{Event, Statement, StatementKind};
+use rowlock_model::sql_text::TransactionControl::{self, Begin, Commit, Rollback};
 use rowlock_model::sql_text::{self, fold, is_named};
 use rowlock_model::{Dialect, Outcome, QueryResult, Row};
 
@@ -187,6 +188,14 @@ impl<'a> Accesses<'a> {
         let sent = self.statement(step);
         let sent = sent.filter(|sent| sent.kind == StatementKind::Sql);
         sql_text::Statement::batch(sent.map_or("", |sent| &sent.sql), self.dialect())
+    }
+
+    /// Returns the first `BEGIN`, `COMMIT` or `ROLLBACK` among the statements of a step, if it has
+    /// one. Statements about savepoints do not count, because the transaction continues after them.
+    pub(super) fn transaction_boundary(&self, step: usize) -> Option<TransactionControl> {
+        let statements = self.parsed(step);
+        let mut controls = statements.filter_map(|sent| sent.transaction_control());
+        controls.find(|control| matches!(control, Begin | Commit { .. } | Rollback { .. }))
     }
 
     /// Returns whether the statement of a step has the name of a table in it.

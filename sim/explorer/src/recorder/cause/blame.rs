@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock_model::call_stack::{Mention, StackFrame, calls};
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
-use rowlock_model::sql_text::TransactionControl::{Begin, Commit, Rollback};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
 use super::accesses::{Accesses, Write};
@@ -66,8 +65,17 @@ fn without_cache(all: Vec<Blame>, log: &Accesses<'_>) -> Vec<Blame> {
     others
 }
 
-/// Returns whether both processes have written one row, and that of `blame` first. Its check was then
-/// still true when it acted. `missed` are the changes that any check has missed.
+/// Returns whether two processes have written the same row, and the process of `blame` did so first.
+/// Its check was then still true when it acted, so only the other process is to blame.
+///
+/// `missed` holds every change that some check of the violation has missed. The function tests that
+/// the change which this check missed came after its act, and that `missed` has an earlier change to
+/// the same row.
+///
+/// `Search::has_written_first` in `races` asks a similar question while the cause is still being
+/// chosen, and accepts any write of the reader to the row. This function runs afterward and is
+/// stricter: the earlier write counts only if a check has missed it too. It identifies the row by its
+/// primary key, so it returns false for a table without one.
 fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
     let own = blame.interference.as_ref();
     let own = own.filter(|change| change.step > blame.act.event && !change.key.is_empty());
@@ -145,12 +153,8 @@ fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
 /// only one.
 fn locking_write(log: &Accesses<'_>, step: usize, blocked: usize) -> Option<usize> {
     let is_own = |at: &usize| log.events[*at].actor == log.events[step].actor;
-    let is_boundary = |at: usize| {
-        let mut controls = log.parsed(at).filter_map(|sent| sent.transaction_control());
-        controls.any(|control| matches!(control, Begin | Commit { .. } | Rollback { .. }))
-    };
     let earlier = (0..start_of(log.events, step)).rev().filter(is_own);
-    let open = earlier.take_while(|at| !is_boundary(*at));
+    let open = earlier.take_while(|at| log.transaction_boundary(*at).is_none());
     let writes = Vec::from_iter(open.filter(|at| log.is_write(*at)));
     let table = blamed(log, blocked, None).table;
     let is_contested = |at: &&usize| table.iter().any(|table| log.writes_to(**at, table));

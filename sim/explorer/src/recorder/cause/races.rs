@@ -8,7 +8,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::Event;
-use rowlock_model::sql_text::TransactionControl::{Begin, Commit, Rollback};
+use rowlock_model::sql_text::TransactionControl::Commit;
 use rowlock_model::sql_text::{Verb, fold};
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 use rowlock_oracle::windows::may_be_check;
@@ -224,11 +224,7 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         let link = Link::Missed((step, read.transaction), write);
         let mut closing = search.closing_links(read, write);
         // If this process has written the row first, as under a lock, its check was still true when it acted.
-        let has_written_first = log.writes.iter().any(|earlier| {
-            earlier.chain == write.chain
-                && (step..write.step).contains(&earlier.step)
-                && search.party(earlier.step) == search.party(step)
-        });
+        let has_written_first = search.has_written_first(step, write);
         closing.retain(|link| match *link {
             // Neither a second lookup nor a process that acts on the checked table mixes two states.
             Link::Saw(_, seen) => seen.chain != write.chain && !acts_on(write.table),
@@ -286,11 +282,7 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
 fn uncommitted(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     let write = log.writes.iter().find(|write| write.step == step)?;
     let table = log.tables.name(write.table)?;
-    let boundary = |at: usize| {
-        let mut controls = log.parsed(at).filter_map(|sent| sent.transaction_control());
-        let control = controls.find(|sent| matches!(sent, Begin | Commit { .. } | Rollback { .. }));
-        control.map(|control| (at, control))
-    };
+    let boundary = |at: usize| log.transaction_boundary(at).map(|control| (at, control));
     let in_session = |at: &usize| log.events[*at].actor == log.events[step].actor;
     let (end, control) = (step + 1..log.events.len())
         .filter(in_session)
@@ -652,8 +644,27 @@ impl<'a> Search<'a, '_> {
         found
     }
 
-    /// Returns the reads that missed a write of another party, once for each pair of steps. A query
-    /// that returns only other columns has not missed an update.
+    /// Returns whether the process or session that read in step `read` has itself written the row of
+    /// `write`, in that step or later, but before `write`.
+    ///
+    /// The result of the read was then still true when the reader acted on it. For example, a request
+    /// locks a row, reads it and updates it, and only then does a second request update the row.
+    fn has_written_first(&self, read: usize, write: &Write<'_>) -> bool {
+        self.log.writes.iter().any(|earlier| {
+            earlier.chain == write.chain
+                && (read..write.step).contains(&earlier.step)
+                && self.party(earlier.step) == self.party(read)
+        })
+    }
+
+    /// Returns the reads that missed a write of another process or session, each with that write. A
+    /// pair of steps is listed once per table. The result is empty if there are more than
+    /// `MAX_STALE_READS`.
+    ///
+    /// A query that returns only columns which an update left unchanged has not missed that update.
+    /// A read does not count either if the reader wrote the row itself before the other write, since it
+    /// then no longer relies on what it read. The exception is a reader that later writes its old
+    /// values back.
     fn stale_reads(&self) -> Vec<(&'a Read<'a>, &'a Write<'a>)> {
         let log = self.log;
         let pairs = log
@@ -662,17 +673,11 @@ impl<'a> Search<'a, '_> {
             .flat_map(|read| log.writes.iter().map(move |w| (read, w)));
         let mut seen = BTreeSet::new();
         let stale = pairs.filter(|(read, write)| {
-            // A party that has since written the row no longer relies on what it read.
-            let is_superseded = |rewrite: &Write<'_>| {
-                rewrite.chain == write.chain
-                    && (read.step..write.step).contains(&rewrite.step)
-                    && self.party(rewrite.step) == self.party(read.step)
-            };
             let is_older = matches!(read.target,
                 Target::Version { chain, version } if chain == write.chain && version < write.version);
             self.party(read.step) != self.party(write.step)
                 && (log.sees(read, write) == Some(false) || (is_older && log.is_query(read.step)))
-                && (!log.writes.iter().any(is_superseded) || self.is_written_back(read, write))
+                && (!self.has_written_first(read.step, write) || self.is_written_back(read, write))
                 && seen.insert((read.step, write.step, write.table))
         });
         let mut stale: Vec<_> = stale.take(MAX_STALE_READS + 1).collect();
