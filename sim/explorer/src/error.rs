@@ -7,13 +7,14 @@ use rowlock_model::verdict::{SqlOwner, Unsupported};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExploreError {
-    /// A process behaved differently after the same history, so no conclusion is possible. Typical
-    /// causes are `HashMap` iteration, real time, thread-local randomness and static counters.
+    /// A process received the same replies in two runs but behaved differently, so no conclusion is
+    /// possible. Typical causes are `HashMap` iteration, real time, thread-local randomness and
+    /// static counters.
     #[error("process `{process}` is not deterministic: {detail}")]
     Nondeterministic {
         /// The process name.
         process: String,
-        /// The history, and the behavior in each of the two runs.
+        /// The replies that the process had received, and what it did next in each of the two runs.
         detail: String,
     },
     /// A process awaits something that the explorer does not control, or never yields.
@@ -41,18 +42,21 @@ pub enum ExploreError {
         /// The server's error.
         error: rowlock_model::DbError,
     },
-    /// The processes or the options do not fit the setup, as described. For example, a program fails
-    /// even when it runs alone.
+    /// The check is set up incorrectly, so no search is possible. The string describes the problem.
+    /// For example, a program fails even when it runs alone.
     #[error("{0}")]
     Setup(String),
-    /// An unsupported feature was encountered by an operation that has no verdict to report it in,
-    /// such as collecting outcomes.
+    /// An operation met a feature that the simulator does not support. A search reports that as the
+    /// verdict `unsupported`. This error is for the operations that return no verdict, such as
+    /// collecting outcomes.
     #[error("unsupported: {0}")]
     Unsupported(Unsupported),
-    /// There is nothing to explore, because this verdict was reached before the first step.
+    /// There is nothing to explore, because the check ended before its first step, for example with
+    /// a violation. The string is the text of the verdict.
     #[error("before the first step: {0}")]
     Start(String),
-    /// A schedule contains an event that is not enabled in the model.
+    /// A schedule that is being replayed contains an event that cannot happen at that point. For
+    /// example, it resumes a session that is not blocked.
     #[error(
         "event {number} of the schedule, {event}, is not enabled; the enabled choices are: {enabled}"
     )]
@@ -64,8 +68,8 @@ pub enum ExploreError {
         /// The events that are enabled at this point.
         enabled: String,
     },
-    /// A limit or Ctrl-C stopped an operation that has no verdict to report it in, such as a
-    /// replay. Names the limit and the statement.
+    /// A resource limit or Ctrl-C stopped an operation that returns no verdict, such as a replay.
+    /// The string names the limit and the statement that was running.
     #[error("incomplete: {0}")]
     Interrupted(String),
     /// There are too many processes or sessions.
@@ -78,7 +82,8 @@ pub enum ExploreError {
 }
 
 impl ExploreError {
-    /// Fails if a limit has been reached, which invalidates whatever was computed since.
+    /// Fails if a resource limit or Ctrl-C has interrupted the search. Anything that was computed
+    /// after the interrupt may be incomplete, so the caller must discard it.
     #[inline]
     pub(crate) fn check_interrupt() -> Result<(), ExploreError> {
         if interrupt::is_pending() {

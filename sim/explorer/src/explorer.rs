@@ -72,19 +72,24 @@ pub struct Explorer {
     granularity: Granularity,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
-    /// The salt from which tests derive the order of the choices in each state.
+    /// If set, the choices in each state are explored in a pseudorandom order that is derived from
+    /// this number. Only tests set it.
     #[cfg_attr(not(feature = "selfcheck"), expect(dead_code))]
     pub(crate) shuffled: Option<u64>,
     /// Whether memoized steps are also executed and compared, which only tests request.
     pub(crate) verifies_memoization: bool,
     pub(crate) guarantees: Vec<Guarantee>,
-    /// The tables and columns that `no race` does not compare.
+    /// The tables and columns that the check `no race` ignores when it compares a concurrent run
+    /// with the runs in which the processes run one after another.
     pub(crate) ignored: Vec<String>,
-    /// The findings that count as passing.
+    /// The kinds of problems that are not reported. A run whose only problem is one of these
+    /// passes.
     pub(crate) tolerated: Vec<Finding>,
-    /// Whether the search goes on after a violation that has a finding, as it does after a review.
+    /// Whether the search continues after a violation that has a [`Finding`], in order to report
+    /// the other findings too. After a finding that only needs review, it always continues.
     pub(crate) goes_on: bool,
-    /// The plan mode, if the caller chose one.
+    /// Whether and how alternative query plans are explored, or `None` if the caller has not
+    /// chosen.
     pub(crate) plan_mode: Option<PlanMode>,
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
@@ -100,7 +105,8 @@ pub struct DetailedExploration {
     /// The exact number of interleavings covered. Present only if the number is finite and the
     /// search was complete and used no reductions, since pruned interleavings are not counted.
     pub interleavings: Option<f64>,
-    /// The number of polls spent on rebuilding processes and checking them for determinism.
+    /// How often the futures of the processes were polled only to repeat earlier work: to bring a
+    /// process back to an earlier point, or to check that it is deterministic.
     pub rebuild_polls: u64,
     /// The number of server steps requested and the number actually executed, if the server
     /// memoizes steps. See [`Reductions::repeated_statements`].
@@ -269,9 +275,12 @@ impl Explorer {
         self
     }
 
-    /// Declares that the user has not chosen [`Bounds::clock`]. The result then says whether
-    /// the code [needs another advance](Exploration::needs_clock_advance). A server timeout that an advance
-    /// reaches is treated as it is without the bound: a process that fails on it violates nothing.
+    /// Declares that [`Bounds::clock`], the number of clock advances per run, is a default and not
+    /// the user's choice. This has two effects:
+    ///
+    /// * The result says whether the code [needs a higher bound](Exploration::needs_clock_advance).
+    /// * A process that fails because an advance has triggered a server timeout causes no
+    ///   violation, since the user has not asked for time to pass.
     #[doc(hidden)]
     #[must_use]
     pub fn default_clock(mut self) -> Explorer {
@@ -349,7 +358,8 @@ impl Explorer {
         }
     }
 
-    /// Enables the [default guarantees](Guarantee::DEFAULT) if nothing else is checked.
+    /// Enables the [default built-in checks](Guarantee::DEFAULT), unless an invariant, an end
+    /// condition, a monitor or another built-in check has been added.
     #[must_use]
     pub fn or_default_guarantees(self) -> Explorer {
         let mut kinds = self.properties.iter().map(|property| property.kind);
@@ -377,8 +387,8 @@ impl Explorer {
         self
     }
 
-    /// Sets where a statement can be preempted. By default, other sessions can run in the middle
-    /// of a statement, up to [`Bounds::preemptions`] times per run. [`Granularity::Statement`] makes
+    /// Sets where a statement can be preempted. By default, other sessions can run in the middle of
+    /// a statement, up to [`Bounds::preemptions`] times per run. [`Granularity::Statement`] makes
     /// statements atomic, which is faster but misses the races inside them.
     #[must_use]
     pub fn granularity(mut self, granularity: Granularity) -> Explorer {
@@ -496,7 +506,9 @@ impl Explorer {
     /// or an unsupported feature occurs before the first choice.
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
         let scope = self.scope();
-        // A server that is not preemptible can still have a few points, which the scope does not claim.
+        // The search keeps its budget of preemptions even on a server that is not preemptible,
+        // because such a server can still pause a statement in a few places. The scope reports 0 in
+        // that case, so that the verdict does not overstate what was covered.
         let searched = Bounds {
             preemptions: match self.granularity {
                 Granularity::Row => self.bounds.preemptions,
@@ -570,7 +582,8 @@ impl Explorer {
             };
             if self.guarantees.contains(&Guarantee::NoRace) {
                 global.race = Some(OutcomeTracker::new(&self.specs, self.ignored));
-                // A memoized step does not tell whether it has written.
+                // The check needs to know whether each step has written rows, and a memoized step
+                // does not record that.
                 global.config.memo_mode = MemoMode::Off;
             }
             if self.has_default_clock {
@@ -663,8 +676,9 @@ impl Explorer {
         &self.bounds
     }
 
-    /// Describes what is checked, so that explorers can be compared as far as that is possible
-    /// without running their code.
+    /// Returns a text that describes the scope, the setup, the processes and the checks. A parallel
+    /// search compares these texts to verify that every thread has an equivalent explorer. The code
+    /// of the processes cannot be compared, so it is not included.
     pub(crate) fn configuration(&self) -> String {
         let specs = self.specs.iter();
         let processes = specs.map(|p| (p, p.isolation, p.skew_micros, p.cancellable));
@@ -674,7 +688,8 @@ impl Explorer {
         format!("{all:?}")
     }
 
-    /// Returns the scope that a verdict of this explorer has.
+    /// Returns what a verdict of this explorer applies to: the server version, the processes, the
+    /// bounds and the options that restrict the search.
     pub fn scope(&self) -> Scope {
         let processes = self.specs.iter();
         let mut programs = self
@@ -743,7 +758,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
-    /// The alternative plan in use.
+    /// The alternative query plan that is being explored, or `None` if all statements use their
+    /// default plans.
     pub(crate) plan: Option<PlanChoice>,
     pub(crate) parallelism: Option<Parallelism>,
 }
@@ -769,9 +785,15 @@ impl ActiveExploration {
         self.programs().map(ExternalProgram::runs).sum()
     }
 
-    /// Assembles the result. A program that was cut off makes it incomplete, unless it is conclusive.
+    /// Assembles the result of a search from its verdict and counts, and adds the notes and the
+    /// scope.
+    ///
+    /// If some runs of an external program could not be followed to their end, the verdict becomes
+    /// `incomplete`. A violation, a finding for review or an unsupported feature is kept, because
+    /// it does not depend on the missing runs. The exception is a violation of `can finish`.
     pub(crate) fn exploration(&self, mut verdict: Verdict, counts: Counts) -> Exploration {
-        // A process that was cut off never finishes, which is no evidence against liveness.
+        // A process whose run Rowlock stopped following never finishes, so a violation of
+        // `can finish` may be due to that alone.
         let is_conclusive = match &verdict {
             Verdict::Violated(violation) => violation.property != Guarantee::CanFinish,
             Verdict::Review(_) | Verdict::Unsupported(_) => true,
@@ -806,7 +828,8 @@ impl ActiveExploration {
             needs_clock_advance: self.global.config.has_default_clock
                 && match self.bounds.clock {
                     0 => self.global.compares_with_clock(),
-                    // One advance stops just before the end of a window, and a second one passes it.
+                    // Code that uses a period such as the current hour needs two advances: one to
+                    // just before the end of the period, and one past it.
                     1 => self.global.findings.has_window,
                     _ => false,
                 },
@@ -865,8 +888,9 @@ impl ActiveExploration {
             self.global.db.set_row_order(order);
             reductions.row_order = self.global.db.row_order() == order;
         }
-        // Histories record the times of reads and writes, and a clock that never advances leaves
-        // nothing to merge.
+        // Relative times merge no states if the clock never advances. They cannot be used while the
+        // reads and writes of transactions are traced, because those records contain absolute
+        // times.
         let may_advance = self.bounds.clock > 0 || self.bounds.sleeps > 0;
         reductions.relative_times &= may_advance && !self.global.is_tracing();
         // The timers of programs are absolute times.

@@ -6,14 +6,15 @@
 //!
 //! * [`runtime`] runs the code under test, one process at a time, until it makes a request.
 //! * `state` holds the *global state*, which is one server and its client processes, and provides
-//!   choices, undo and a fingerprint. A *trie* caches a program's behavior after each history, so
-//!   the code is polled once per history. The state *graph* is analyzed after the search to find
-//!   the smallest counterexample and to count the interleavings covered.
+//!   choices, undo and a fingerprint. The *history* of a process is the sequence of replies that it
+//!   has received. A *trie* caches what the process does after each history, so its code is polled
+//!   once per history. The state *graph* is analyzed after the search to find the smallest
+//!   counterexample and to count the interleavings covered.
 //! * `property` checks invariants, races, serializability and liveness on what the state records.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive and random searches and the live mode, and replays and shrinks
-//!   counterexamples. The exhaustive search can run on several threads.
+//! * `search` contains the exhaustive and random searches and the live mode, and replays and
+//!   shrinks counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
 //! * `selfcheck` tests the assumptions behind the reductions, and has a stateless search (DPOR)

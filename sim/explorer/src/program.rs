@@ -106,17 +106,18 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     }
 }
 
-/// Why the search of an external program is incomplete.
+/// The reason why a search cannot give a complete result for an external program, with advice for
+/// the user. For example, the program never exits, or never sends a statement.
 #[derive(Clone, Debug)]
 pub struct Cutoff {
-    /// The line for the verdict.
+    /// The one-line reason that is shown with the verdict `incomplete`.
     pub(crate) reason: IncompleteReason,
     pub(crate) notes: Vec<Note>,
 }
 
 impl Cutoff {
-    /// Creates a cutoff without advice. A verdict has one line, so any further lines of `reason`,
-    /// such as those of a quoted error, become notes.
+    /// Creates a cutoff from the text of its reason. A verdict has only one line, so any further
+    /// lines of `reason`, such as those of a quoted error, become notes.
     pub fn new(reason: &str) -> Cutoff {
         let (first, rest) = reason.split_once('\n').unwrap_or((reason, ""));
         let cutoff = Cutoff {
@@ -126,7 +127,9 @@ impl Cutoff {
         cutoff.hint(rest)
     }
 
-    /// Creates the cutoff for a program that does not exit, and needs the live mode instead.
+    /// Creates the cutoff for a program that keeps polling for work instead of exiting. Such a
+    /// program cannot be searched exhaustively, and needs the live mode, which tests it with random
+    /// schedules.
     pub fn keeps_polling(program: &str) -> Cutoff {
         Cutoff {
             reason: IncompleteReason::KeepsPolling(program.to_owned()),
@@ -148,65 +151,88 @@ impl Cutoff {
     }
 }
 
-/// The known uses of the time in a program, which decide where and for how long it is paused.
+/// What is known about how an external program uses the time. The search pauses a program only
+/// where a pause can change its behavior, so this determines where and for how long it is paused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeUse {
-    /// Whether it reads a clock or has a timer at all.
+    /// Whether the program reads a clock or has a timer at all.
     pub reads_clock: bool,
-    /// Whether it sends timestamps that may come from its clock.
+    /// Whether the program sends timestamps to the database that may come from its own clock.
     pub sends_times: bool,
-    /// Whether it does something else, or sends other values than timestamps, if it is slow.
+    /// Whether the program behaves differently after it has been paused: it takes other actions, or
+    /// sends other values. A difference in timestamps alone does not count.
     pub measures_time: bool,
-    /// The kinds of waits for a reply in which a timer makes it do something other than fail.
+    /// The places at which the program waits for a reply with a timeout, and does something other
+    /// than fail when that timeout fires. Each number identifies one kind of wait.
     pub timeouts: BTreeSet<u64>,
-    /// The lengths of a pause beyond which it may act differently, in microseconds.
+    /// The thresholds at which the length of a pause may change the program's behavior, in
+    /// microseconds. For example, a program that abandons a job after 30 seconds has a threshold
+    /// there.
     pub limits: BTreeSet<i64>,
 }
 
-/// The explorer's interface to an unmodified program that a process stands for.
+/// The explorer's interface to an unmodified external program, such as a Python script, which the
+/// search treats as a process.
+///
+/// The program is recorded, and started again only for a new *history*, that is, for a sequence of
+/// inputs, such as the replies of the database, that it has not received before.
 pub trait ExternalProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
 
-    /// Returns the reason why some histories of the program were not followed to their end, if any.
+    /// Returns the reason why the program's behavior was not fully explored, if there is one. For
+    /// example, one of its runs did not end and had to be abandoned.
     fn cutoff(&self) -> Option<Cutoff>;
 
-    /// Returns the assumptions to state beside a verdict without a violation, one sentence each. Those that
-    /// are hints also stand beside a violation. With `has_reported_failure`, the search has gone on after a
-    /// finding about an unhandled error, so such errors were not accepted.
+    /// Returns the notes about the program, one sentence each. The assumptions among them are shown
+    /// only with a verdict that has no violation, and the hints also with a violation.
+    ///
+    /// `has_reported_failure` says that the search has already reported an unhandled error as a
+    /// finding, and has then continued. The notes must then not say that such errors were accepted.
     fn notes(&self, has_reported_failure: bool) -> Vec<Note>;
 
-    /// Returns whether its timers are explored.
+    /// Returns whether the program runs on a virtual clock, so that the search controls when its
+    /// timers fire.
     fn has_virtual_time(&self) -> bool;
 
-    /// Returns what is known about its use of the time.
+    /// Returns what is known so far about how the program uses the time.
     fn time_use(&self) -> TimeUse;
 
-    /// Adds to that knowledge by repeating new kinds of histories with pauses of up to this length,
-    /// which starts the program again. Returns whether a search must be repeated.
+    /// Finds out more about how the program uses the time. The program is started again for each
+    /// new kind of recorded run, with pauses of up to `max_delay_micros`, to see whether it behaves
+    /// differently. Returns whether something new was learned, in which case the search must be
+    /// repeated.
     ///
     /// `server` is in the initial state of the search, and must be left in it.
     fn examine_time_use(&self, max_delay_micros: i64, server: &mut dyn Engine) -> bool;
 
-    /// Shows it the server in the initial state of the search. It keeps a copy if it will need replies to
-    /// statements that no history has.
+    /// Gives the program's recording access to the server in the initial state of the search. The
+    /// recording keeps a copy if it will later need the replies to statements that no recorded run
+    /// has sent. That is so for a worker that was told to stop when it became idle.
     fn note_server(&self, server: &dyn Engine);
 
-    /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
-    /// previous limit. A history that needs another run is cut off, but not remembered as such.
+    /// Limits the total number of times that the program may be started, as counted by
+    /// [`runs`](Self::runs), and returns the previous limit. A path of the search that would need
+    /// another start is abandoned. That is not remembered, so a search with a higher limit can
+    /// still follow the path.
     fn limit_runs(&self, limit: u64) -> u64;
 
-    /// Returns how often that limit has cut off a history.
+    /// Returns how often a path of the search was abandoned because the program could not be
+    /// started again within the limit of [`limit_runs`](Self::limit_runs).
     fn refusals(&self) -> u64;
 
-    /// Describes the steps at which most of its histories branch, for a search that has stopped.
+    /// Returns notes that name the steps for which the program had to be started again most often,
+    /// because they got different inputs in different runs. They show the user why a search that
+    /// reached a limit was so large.
     fn branch_notes(&self) -> Vec<Note>;
 
-    /// Returns the largest number of seeds that an instance was run with, if it depends on them.
+    /// Returns the largest number of different random seeds with which an instance of the program
+    /// was run, or `None` if the program's behavior does not depend on its seed.
     fn seeds(&self) -> Option<u32>;
 
-    /// Returns the place from which it sent each of these requests, which is empty if it is unknown.
-    /// This may start the program again, which has no effect on the other methods.
+    /// Returns the call stack from which the program sent each of these requests. A stack is empty
+    /// if it is unknown. This may start the program again, which does not affect the results of the
+    /// other methods.
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
 }
 
@@ -215,13 +241,16 @@ pub trait LiveProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
 
-    /// Returns the reason why a run could not go on, or says nothing about the program, if any.
+    /// Returns the reason why the check of the program is inconclusive, if there is one: a run
+    /// could not be continued, or it showed nothing about the program.
     fn cutoff(&self) -> Option<Cutoff>;
 
-    /// Returns the remarks on what its runs did outside the database.
+    /// Returns notes on what the program tried to do outside the database, such as changing files
+    /// or connecting to other services.
     fn notes(&self) -> Vec<Note>;
 
-    /// Ends its runs. No process will repeat what they have done.
+    /// Ends the running instances of the program and discards their recordings. The caller
+    /// guarantees that it will not replay them.
     fn forget(&self);
 
     /// See [`ExternalProgram::stacks`].
@@ -237,13 +266,15 @@ pub struct DeclaredStep {
     pub condition: Option<Arc<str>>,
     /// The source text of its SQL.
     pub sql: Option<Arc<str>>,
-    /// The place of that SQL as `path:line`, if the step is from a file of SQL and so has no name of its own.
+    /// The location of the step's SQL as `path:line`, if the step comes from an SQL file and so has
+    /// no name of its own.
     pub origin: Option<String>,
     /// Whether the step only closes a session, so that it makes no request.
     pub closes_session: bool,
     /// Whether the process continues after any error of the step.
     pub continues_on_error: bool,
-    /// The classes of the errors after which the process repeats the step or its round, at least once.
+    /// The classes of the errors that the process retries at least once, by repeating either this
+    /// step or the whole iteration of its steps.
     pub retried_errors: Vec<ErrorClass>,
     /// Whether the process retries after a deadlock in the step.
     pub retries_deadlock: bool,
@@ -271,7 +302,7 @@ pub struct ProcessSpec {
     pub cancellable: bool,
     /// A script that runs on each session right after it is opened.
     pub connect: Option<Arc<str>>,
-    /// Whether lost sessions are replaced before the next round of a step function.
+    /// Whether a lost session is replaced by a new one before the step function is called again.
     pub reconnects: bool,
     /// Whether the process expects errors from invalid SQL. See
     /// [`allow_invalid_sql`](Self::allow_invalid_sql).
@@ -346,8 +377,9 @@ impl ProcessSpec {
         )
     }
 
-    /// Creates a process that calls `step` repeatedly, starting with the state `local`. Between
-    /// calls, the local state replaces the process's history, so a loop over jobs has few states.
+    /// Creates a process that calls `step` repeatedly, starting with the state `local`. Between two
+    /// calls, the explorer identifies the process only by its local state, and not by all the
+    /// replies that it has received. A loop over jobs therefore has few states.
     pub fn steps<L, F, Fut>(name: impl Into<String>, local: L, step: F) -> ProcessSpec
     where
         L: Clone + Eq + Hash + Debug + 'static,
@@ -384,8 +416,8 @@ impl ProcessSpec {
 
     /// Declares that the process uses its name, and the strings that the server sends it, only by
     /// storing them whole, sending them as parameters, and testing them for equality with each
-    /// other. It must not draw random numbers or read error messages either. Symmetry reduction then
-    /// stays on although the process reads its name. A wrong declaration can hide a violation.
+    /// other. It must not draw random numbers or read error messages either. Symmetry reduction
+    /// then stays on although the process reads its name. A wrong declaration can hide a violation.
     #[doc(hidden)]
     #[must_use]
     pub fn with_opaque_identifiers(mut self) -> ProcessSpec {
@@ -393,9 +425,10 @@ impl ProcessSpec {
         self
     }
 
-    /// Declares that each deadline of the process is the end of a sleep or a value in a timestamp
-    /// column. The search then needs no slow clock experiment to find others. A wrong declaration can
-    /// hide a violation.
+    /// Declares that the process depends on the time only through its sleeps and through values in
+    /// timestamp columns. The search can then skip the slow *clock experiment*, which runs
+    /// statements at later times to find other moments at which their results change. A wrong
+    /// declaration can hide a violation.
     #[doc(hidden)]
     #[must_use]
     pub fn with_stored_deadlines(mut self) -> ProcessSpec {
@@ -457,7 +490,8 @@ impl ProcessSpec {
 
     /// Declares that the process handles the errors of invalid SQL, for example to test for a
     /// feature. Such an error is then a note. Otherwise, a process that gets one and does not fail
-    /// makes the verdict `vacuous`. See [`DbError::is_invalid_sql`](rowlock_model::DbError::is_invalid_sql).
+    /// makes the verdict `vacuous`. See
+    /// [`DbError::is_invalid_sql`](rowlock_model::DbError::is_invalid_sql).
     #[must_use]
     pub fn allow_invalid_sql(mut self) -> ProcessSpec {
         self.allows_invalid_sql = true;
@@ -475,8 +509,8 @@ impl ProcessSpec {
         }))
     }
 
-    /// Declares that the process stands for an external program. It may send only wire protocol
-    /// requests, and its connections are closed when it finishes.
+    /// Declares that the process represents an unmodified external program. It may send only wire
+    /// protocol requests, and its connections are closed when it finishes.
     #[doc(hidden)]
     #[must_use]
     pub fn external(mut self, program: Rc<dyn ExternalProgram>) -> ProcessSpec {
@@ -492,7 +526,8 @@ impl ProcessSpec {
         self
     }
 
-    /// Returns whether the process stands for an unmodified program, in any mode.
+    /// Returns whether the process represents an unmodified external program, either in a search or
+    /// in the live mode.
     pub(crate) fn is_program(&self) -> bool {
         self.external.is_some() || self.live.is_some()
     }

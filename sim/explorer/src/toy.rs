@@ -114,10 +114,11 @@ pub struct Toy {
     version: u64,
     versions: u64,
     journal: Vec<UndoEntry>,
-    /// The behavior under the plans in use.
+    /// The bug that is currently injected. It depends on which alternative plan is in use.
     mutant: Mutant,
     default_mutant: Mutant,
-    /// The alternative plans, each with the behavior that it causes.
+    /// The alternative query plans that the database reports, each with the bug that is injected
+    /// while that plan is in use.
     plans: Vec<(PlanChoice, Mutant)>,
     texts: Vec<Arc<str>>,
     /// All successful responses: the fixed ones starting at [`NONE`], then one per row.

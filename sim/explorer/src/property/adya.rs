@@ -307,7 +307,8 @@ fn shortest_cycle(
             if at == start.from {
                 break;
             }
-            // An interrupt is sticky, so no caller takes this for the absence of a cycle.
+            // The interrupt stays pending and is reported later, so no caller mistakes this `None`
+            // for the absence of a cycle.
             interrupt::check().ok()?;
             for &edge in &outgoing[at] {
                 if reached[edge.to].is_none() && edge.to != start.to {

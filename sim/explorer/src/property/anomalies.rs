@@ -1,4 +1,5 @@
-//! Implements the guarantees that rule out Adya's anomalies, on the history of the current path.
+//! Implements the built-in checks for Adya's isolation anomalies, such as G1c and G2. They examine
+//! the reads and writes of the transactions on the current path.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

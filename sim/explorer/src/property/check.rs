@@ -13,7 +13,8 @@ use crate::state::global::{GlobalState, PathAbort};
 use crate::state::stops::MARGIN_MICROS;
 use crate::state::trie::Action;
 
-/// The classification of a state in which no work is enabled.
+/// The classification of a state in which no process and no server action can make progress, apart
+/// from faults and clock advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TerminalKind {
     /// Every process has finished, has crashed or is idle.
@@ -54,12 +55,14 @@ pub(crate) struct PropertyChecker {
     pub(crate) occurred: Vec<bool>,
     /// Whether a process may stay blocked forever without that being a violation.
     pub(crate) allow_blocked_forever: bool,
-    /// For each process specification, whether a run was cut off while an instance was asleep.
+    /// For each process specification, whether some run ended while one of its instances was still
+    /// sleeping. The code after that sleep may then never have been checked.
     pub(crate) left_asleep: Vec<bool>,
     /// Whether a run ended with a statement that only the passing of time could complete: one that
     /// sleeps in SQL, or whose lock wait would time out.
     pub(crate) left_to_server_timer: bool,
-    /// The query whose result stands for a terminal state when outcomes are collected, if any.
+    /// The query that defines the outcome of a run when outcomes are collected, if there is one.
+    /// Two terminal states count as equal when it has the same result in both.
     pub(crate) outcome_query: Option<StatementId>,
 }
 
@@ -72,8 +75,10 @@ impl PropertyChecker {
         self.occurred = vec![false; self.properties.len()];
     }
 
-    /// Runs the queries of the final properties once, for the deadlines that they imply. A deadline
-    /// that turned up in a terminal state would make that state non-terminal.
+    /// Runs the query of each end condition once before the search, so that the server learns which
+    /// times it compares with the clock. If such a deadline were first discovered in a terminal
+    /// state, a clock advance would become possible there, and the state would no longer be
+    /// terminal.
     pub(crate) fn learn_deadlines(&self, db: &mut BoxedEngine) {
         for property in &self.properties {
             if property.kind == PropertyKind::AtEnd {
@@ -112,7 +117,8 @@ impl PropertyChecker {
         })
     }
 
-    /// Returns whether a per-state query was observed to depend on more than committed data.
+    /// Returns whether the query of an invariant or a reachability property was seen to depend on
+    /// more than committed data, for example on locks or a sequence.
     #[cfg(feature = "selfcheck")]
     pub(crate) fn reads_uncommitted(&self) -> bool {
         self.properties
@@ -238,9 +244,11 @@ fn describe_rows(rows: &[Row]) -> String {
 }
 
 impl GlobalState {
-    /// Classifies a state in which no work is enabled.
+    /// Classifies a state in which nothing can make progress: the processes have finished, or need
+    /// more time than the bounds allow, or are blocked forever.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
-        // Workers are never finished, so the caller decides when an episode is over.
+        // In the live mode, workers never exit. The caller decides when they have had enough time
+        // to be treated as finished.
         if self.config.is_live {
             return if self.has_lost_worker() {
                 TerminalKind::Truncated
@@ -254,8 +262,9 @@ impl GlobalState {
         if self.is_complete() {
             return TerminalKind::Finished;
         }
-        // A sleeping process, or one that waits for it, continues once the clock advances.
-        // A process that is still paused has resumed in other runs.
+        // A sleeping process, or one that waits for it, would continue if the clock advanced. A
+        // process that is still paused is not stuck either, and other runs cover the case in which
+        // it resumes.
         if !self.state.timers.is_empty() || self.has_pause() || self.has_unblocking_timer() {
             return TerminalKind::Truncated;
         }

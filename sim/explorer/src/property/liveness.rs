@@ -29,8 +29,9 @@ use crate::state::hash::StateKey;
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
 
-/// The number of inconclusive searches beyond the bounds on time after which no more are started.
-/// One is enough to rule out `holds`, and each is expensive.
+/// The number of inconclusive attempts after which the check `can finish` stops searching beyond
+/// the bounds on clock advances and sleeps. One inconclusive attempt already prevents the verdict
+/// `holds`, and each is expensive.
 const UNDECIDED_MAX: u32 = 4;
 
 /// An edge of the graph.
@@ -40,7 +41,8 @@ pub(crate) struct Edge {
     pub(crate) choice: Choice,
     /// The acting process, if any.
     pub(crate) process: Option<usize>,
-    /// Whether the step committed a change, or a transaction block without changes.
+    /// Whether the step changed the committed data, or executed a `COMMIT` of a transaction that
+    /// changed nothing.
     pub(crate) commits: bool,
     /// Whether a statement failed with a retryable error.
     pub(crate) rejected: bool,
@@ -69,9 +71,11 @@ pub(crate) struct Node {
 pub(crate) enum LivenessResult {
     /// All requested liveness properties hold.
     Holds,
-    /// No fault-free execution was found to finish, but one might after even more time.
+    /// No execution without faults was found in which all processes finish, but one might exist if
+    /// even more time passed.
     Truncated,
-    /// Some executions finish, but for others that could not be decided.
+    /// The processes can finish from the initial state, but for some later state the search could
+    /// not decide whether they still can.
     Undecided,
     /// Some execution uses an unsupported feature.
     Unsupported(Unsupported),
@@ -120,7 +124,8 @@ impl<'a> LivenessChecker<'a> {
         if guarantees.contains(&Guarantee::NoStarvation) {
             self.global.config.trace_level = TraceLevel::Rows;
         }
-        // A process that gives up after a timeout says nothing about whether it could finish.
+        // Server timeouts are turned off, because a process that gives up after one does not show
+        // whether it could have finished its work.
         let timeouts = std::mem::take(&mut self.global.config.timeouts);
         let built = self.build(progress);
         self.global.config.timeouts = timeouts;
@@ -324,7 +329,8 @@ impl<'a> LivenessChecker<'a> {
         Ok(None)
     }
 
-    /// Searches beyond the bounds on time from the state with index `at`.
+    /// Goes to the state with index `at`, and decides whether all processes can finish from there
+    /// if the clock may advance without limit.
     fn search_overtime(
         &mut self,
         overtime: &mut OvertimeSearch,
@@ -409,7 +415,10 @@ impl<'a> LivenessChecker<'a> {
     }
 }
 
-/// Raises the prospect of a state, and of every state that leads to it, to `prospect`.
+/// Sets the result of the state `at`, and of every state from which it can be reached, to
+/// `prospect`, unless that state already has a better one. For example, if the processes can finish
+/// from `at`, they can also finish from its predecessors. `backward` lists the predecessors of each
+/// state.
 fn propagate(prospects: &mut [Prospect], backward: &[Vec<u32>], at: usize, prospect: Prospect) {
     let mut queue = vec![at];
     while let Some(at) = queue.pop() {

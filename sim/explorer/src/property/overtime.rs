@@ -26,7 +26,8 @@ pub(crate) enum Prospect {
     Finishes,
 }
 
-/// Searches beyond the bounds on time. Successive searches share their negative results.
+/// Decides whether all processes can finish from a state if the clock may advance without limit. It
+/// remembers the states from which they cannot, so that later searches skip those.
 #[derive(Debug, Default)]
 pub(crate) struct OvertimeSearch {
     /// The fingerprints of the states from which the processes never finish.
@@ -40,8 +41,9 @@ impl OvertimeSearch {
         let monitors = std::mem::take(&mut global.monitors);
         let histories: Vec<usize> = global.tries.iter().map(|trie| trie.len()).collect();
         let contended = global.findings.has_contention;
-        // An advance that only separates sorted times is always enabled, so it would make the
-        // state space infinite.
+        // The search normally also advances the clock just to give sorted timestamps different
+        // values. That advance is always enabled, so without a budget it would make the state space
+        // infinite.
         let separates = std::mem::take(&mut global.config.separates_sorted_times);
         let mark = global.mark();
         let prospect = self.search(global);
@@ -110,7 +112,8 @@ fn next_choices(global: &mut GlobalState) -> Vec<Choice> {
     choices
 }
 
-/// Returns the budget beyond the bounds: no faults, and one more clock advance.
+/// Returns a budget that allows no faults and one clock advance. The search restores it after every
+/// step, so time can pass without limit.
 fn time_only() -> Budget {
     Budget {
         clock: 1,

@@ -69,7 +69,8 @@ pub(crate) struct SerialOrderSearch<'a> {
     pub(crate) logs: &'a [Vec<LoggedTransaction>],
     pub(crate) requests: &'a [Request],
     pub(crate) responses: &'a [Response],
-    /// The original database, used to look up statements.
+    /// The database on which the concurrent execution ran. It is used only to look up the text of
+    /// its prepared statements.
     pub(crate) original_db: &'a mut BoxedEngine,
     pub(crate) db: &'a mut BoxedEngine,
     pub(crate) rows: &'a [(String, Vec<String>)],

@@ -2,14 +2,15 @@
 //! equivalent to a serial execution. The check needs no knowledge of the program.
 //!
 //! In a terminal state, the logs of `state::transaction_log` are replayed on a copy of the initial
-//! database, one transaction at a time, in every order that respects each process's own order. One of
-//! these orders must reproduce every response and the final rows.
+//! database, one transaction at a time, in every order that respects each process's own order. One
+//! of these orders must reproduce every response and the final rows.
 //!
 //! Result rows are compared regardless of order, which SQL leaves unspecified without `ORDER BY`.
 //! Each statement is replayed with its original time, random values and server connection.
 //!
-//! The transactions of one script or chain stay together. If a serial order exists with that
-//! restriction, the execution is serializable. Otherwise the result is inconclusive.
+//! The transactions of one multi-statement script, or of a chain made with `COMMIT AND CHAIN`, are
+//! replayed together. If a serial order exists with that restriction, the execution is
+//! serializable. Otherwise the result is inconclusive.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -23,14 +23,16 @@ use crate::state::choices::is_work;
 pub(crate) enum StarvationKind {
     /// It repeatedly fails with a retryable error.
     Rejected,
-    /// It never runs.
+    /// The process never takes a step, for example because it always waits for a lock.
     Waits,
-    /// `SKIP LOCKED` returns no rows to it. It may commit that empty transaction.
+    /// Its `SKIP LOCKED` query returns no rows, because the matching ones are always locked.
+    /// Committing that empty transaction does not count as progress.
     Skipped,
 }
 
 impl StarvationKind {
-    /// Returns whether this happens to the acting process on `edge`.
+    /// Returns whether the process that takes the step `edge` is kept from making progress in this
+    /// way. It is never true for `Waits`, since a waiting process takes no step.
     fn occurs_on(self, edge: &Edge) -> bool {
         match self {
             StarvationKind::Rejected => edge.rejected,
@@ -54,7 +56,8 @@ pub(crate) struct Starvation {
     processes: usize,
 }
 
-/// A state on a cycle, with a bit set of the conditions that the cycle has met so far.
+/// A node in the search for a starvation cycle: the index of a state, and a bit set of the
+/// requirements that the path to it has met, such as that another process has committed.
 type CycleNode = (u32, u128);
 
 /// Returns every process that can starve, with the components in which it does.

@@ -1,4 +1,5 @@
-//! Connects the checks that must decide in the middle of a step to the state.
+//! Implements `StepChecks`, through which the global state calls the built-in checks that must be
+//! evaluated during a step instead of after it.
 
 use crate::state::global::{GlobalState, PathAbort, StepChecks};
 

@@ -17,10 +17,13 @@ use crate::search::replay::ReplayResult;
 use crate::state::global::GlobalState;
 
 impl Explorer {
-    /// Records the server's rows and locks at each step of a counterexample in
-    /// [`Violation::trace`], and derives its cause, its relevant events and its blame. This
-    /// replays each counterexample and variations of it after the search. It has no effect on the counts,
-    /// or on whether a check passes, but it separates the races that one finding combines.
+    /// Makes the explorer explain each counterexample after the search, by replaying it and
+    /// variations of it. This records the server's rows and locks at each step in
+    /// [`Violation::trace`], and derives the cause, the relevant events and the statements to
+    /// blame.
+    ///
+    /// It does not affect the counts, or whether the check passes. It can add violations, because a
+    /// counterexample that combines several races is split into one for each race.
     #[must_use]
     pub fn record_traces(mut self) -> Explorer {
         self.records_traces = true;
@@ -29,9 +32,10 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Adds a trace and the call stacks of programs to each counterexample, if traces were requested.
-    /// No search may follow, because the server keeps the additional state that recording needs.
-    /// `unwanted` holds the findings that were tolerated from the start.
+    /// Adds a trace and the call stacks of programs to each counterexample, if traces were
+    /// requested. No search may follow, because the server keeps the additional state that
+    /// recording needs. `unwanted` holds the findings that the user has accepted, for which no
+    /// further counterexample is added.
     pub(crate) fn add_traces(&mut self, exploration: &mut Exploration, unwanted: &[Finding]) {
         if !self.records_traces {
             return;
@@ -50,7 +54,8 @@ impl ActiveExploration {
             self.switch_plans(&violation.schedule.plans);
             self.explain(violation, None);
         }
-        // A search that stops at its first violation promises only one race.
+        // A search that stops at its first violation only needs to report one race. Its races are
+        // therefore separated only if no statement could be blamed for the counterexample.
         let has_stopped = exploration.remainder == Remainder::Unknown;
         let may_hide_race = |violation: &Violation| {
             violation.finding.is_some() && (!has_stopped || violation.blame.is_empty())
@@ -60,8 +65,9 @@ impl ActiveExploration {
         }
     }
 
-    /// Adds the trace, the stacks and the blame to a counterexample. `window_start` is the start of its
-    /// race window, if it is known.
+    /// Adds the trace, the call stacks and the statements to blame to a counterexample.
+    /// `window_start`, if it is known, is the step at which the race begins: pausing the process
+    /// just after that step causes the violation, but pausing it just before does not.
     pub(super) fn explain(
         &mut self,
         violation: &mut Violation,
@@ -73,9 +79,11 @@ impl ActiveExploration {
         });
         self.seeking(sought, |run| {
             run.record(violation, window_start);
-            // The time that a program takes here must not cut a trace short.
+            // Collecting the stacks can start a program again. The time limit is suspended
+            // meanwhile, so that it does not interrupt the recording of a trace.
             interrupt::suspended(|| run.add_stacks(violation));
-            // The functions on the stacks can tell which of several lookups is the check.
+            // The cause is derived again, because the functions on the stacks can show which of
+            // several similar queries is the stale check.
             let mut frames = violation.stacks.values().flatten();
             if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
                 run.record(violation, window_start);
@@ -133,8 +141,8 @@ impl GlobalState {
         }
     }
 
-    /// Adds the trace of the run that led to the current state, and the events on which its violation
-    /// depends, to `replayed`. The caller must then undo the run.
+    /// Adds the trace of the run that led to the current state, and the events on which its
+    /// violation depends, to `replayed`. The caller must then undo the run.
     pub(crate) fn finish_recording(
         &mut self,
         mut recorder: Recorder,
@@ -170,8 +178,9 @@ impl GlobalState {
         }
     }
 
-    /// Returns the data or events that a violated property has checked.
-    /// `counted` holds the events of its monitor.
+    /// Returns the data or events that a violated property has examined, from which the search for
+    /// the cause starts. If the property is a monitor, `counted` holds the indexes of the events
+    /// that it counted.
     fn property_input(
         &mut self,
         property: &Property,

@@ -10,10 +10,14 @@ use super::tables::Tables;
 use crate::property::adya::{DependencyKind, Edge};
 use crate::state::history::HistoryState;
 
-/// Returns the shortest cycle among the committed transactions, preferring one of the kind
-/// `anomaly`. Without one, returns a stale read that spans two transactions of a session, if there
-/// is any. The connections of `history` are the server's session IDs. A cycle through a table that
-/// is not among `involved`, if that is given, has no known part in the violation and is left out.
+/// Describes a cycle of dependencies between the committed transactions of a run, for a report. It
+/// is the shortest cycle of the kind `anomaly` if there is one, and otherwise of another kind. If
+/// the transactions form no cycle, it looks for a lost update whose read and write are in two
+/// transactions of one session.
+///
+/// `involved`, if given, holds the tables that are known to matter for the violation. The result is
+/// empty if the cycle passes through any other table, or if there is no cycle. The connection
+/// numbers in `history` are the server's session IDs.
 pub(super) fn describe(
     history: &HistoryState,
     anomaly: Option<Guarantee>,
@@ -29,7 +33,7 @@ pub(super) fn describe(
         }
     };
     let candidates = anomaly.into_iter().chain(Guarantee::ANOMALIES);
-    // An aborted read is a single edge.
+    // G1a, the read of an aborted write, is a single dependency and not a cycle.
     let mut cyclic = candidates.filter(|anomaly| *anomaly != Guarantee::NoG1a);
     let cycle = cyclic.find_map(|anomaly| history.find_anomaly(&[anomaly]));
     let is_between_transactions = cycle.is_some();

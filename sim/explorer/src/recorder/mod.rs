@@ -45,9 +45,10 @@ pub struct Recorder {
     is_history_incomplete: bool,
     /// The server's IDs of the tables that were read or written.
     accessed_tables: BTreeSet<u32>,
-    /// The anomaly whose cycle is preferred if the run has several.
+    /// The kind of isolation anomaly whose dependency cycle is shown if the run contains several.
     anomaly: Option<Guarantee>,
-    /// What other runs have shown about the violation.
+    /// What is known about the violation besides the reads and writes of this run, such as its call
+    /// stacks and the statement after which a pause causes it.
     evidence: Evidence,
     /// See [`Trace::local_steps`].
     local_steps: Vec<usize>,
@@ -79,8 +80,9 @@ impl Recorder {
         self.history.add(&join_updates(events), 0);
     }
 
-    /// Records whether the step with index `number`, which has just started a statement on `db`, is
-    /// [local](Trace::local_steps). `events` are its reads and writes.
+    /// Records the step with index `number` as [local](Trace::local_steps) if it has used no user
+    /// table, sequence or lock, as when it only reads a setting. The step has just started a
+    /// statement on `db`, and `events` are its reads and writes.
     pub(crate) fn classify_step(
         &mut self,
         number: usize,
@@ -115,8 +117,8 @@ impl Recorder {
     }
 
     /// Like [`finish`](Self::finish), but also derives why the run violates a property, and returns
-    /// the steps on which that depends and the statements to blame. `last` is the server at the end,
-    /// without sessions.
+    /// the steps on which that depends and the statements to blame. `last` is the server at the
+    /// end, without sessions.
     fn explain(
         self,
         mut last: BoxedEngine,

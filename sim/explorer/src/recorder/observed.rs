@@ -15,7 +15,9 @@ use super::cause::{self, Accesses, Evidence, PropertyInput, Server};
 use super::tables::Tables;
 use crate::state::history::History;
 
-/// Adds the cause, the blame and the relevant events to a violation whose trace names its sessions.
+/// Explains a violation that occurred on a real server, from the reads and writes in `observed`. It
+/// fills in the cause, the statements to blame and the relevant events. The violation must already
+/// have a trace that lists the labels of its sessions; without a trace, nothing is done.
 pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let (Some(trace), events) = (&mut violation.trace, &violation.schedule.events) else {
         return;
@@ -34,7 +36,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let alone = alone.map(|(step, changes)| (*step, changes.iter().map(write).collect()));
     let alone = alone.collect();
     let tables = Tables::numbered(&observed.tables);
-    // Only an advance of the clock makes the times matter, and a real server has none.
+    // The times are used only to explain clock advances, which a run on a real server does not
+    // have.
     let times = vec![0; events.len() + 1];
     let server = Server::Observed(observed.dialect, &alone);
     let log = Accesses::new(events, history.state(), &tables, &times, server);
@@ -55,7 +58,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         stacks: violation.stacks.clone(),
     };
     let mut found = cause::derive(&input, evidence, trace, &log, None);
-    // Only the locks on rows and tables are observed. Any other one could be a gap or an upgrade.
+    // On a real server, only the locks on rows and tables are observed. A wait for any other lock
+    // could be due to a gap lock or a lock upgrade, so the kind of bug is left open.
     let is_unknown = |fact: &Fact| trace.wait(fact).is_some_and(|wait| wait.obstacle.is_none());
     if found.cause.facts.iter().any(is_unknown) {
         found.cause.pattern = None;

@@ -1,9 +1,10 @@
 //! Finds the statement that decides a violation, by trying other orders.
 //!
-//! The reads and writes of a run do not tell which result a process acted on, and a run may end before
-//! the write that a read should have seen. So the session that completed the violation is held back at
-//! each of its statements, last to first, until the other processes involved can do no more. The first
-//! statement at which this avoids the violation is the one that came too early.
+//! The reads and writes of a run do not show which result a process acted on, and a run may end
+//! before the write that a read should have seen. The session that completed the violation is
+//! therefore *held back* at each of its statements, from the last to the first: the statement is
+//! postponed until the other processes involved cannot continue. The first statement for which this
+//! avoids the violation is the one that ran too early.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,13 +21,15 @@ use crate::runtime::response_outcome;
 use crate::state::choices::{is_fault, is_work};
 use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 
-/// The number of statements at which the session is held back.
+/// The maximum number of statements that are postponed, one at a time, to find the one that causes
+/// a violation.
 const MAX_TRIES: usize = 32;
 
 /// The number of steps that one order may take, since a process can poll forever.
 const MAX_STEPS: usize = 500;
 
-/// A write of another session, which a statement saw once it was held back.
+/// A write of another session that a statement sees when it is postponed until after that session's
+/// work.
 pub(super) struct SeenWrite {
     pub(super) actor: Arc<str>,
     pub(super) table: u32,
@@ -34,12 +37,16 @@ pub(super) struct SeenWrite {
     pub(super) new: Option<Row>,
 }
 
-/// The steps that got another result when they were held back, each with the new writes that it saw.
+/// The result of postponing the statements of a violating run, one at a time, until the other
+/// processes have run. It lists the steps whose result changed, each with the writes of other
+/// sessions that it then saw.
 #[derive(Default)]
 pub(super) struct Reordering {
-    /// Those after which the violation occurred all the same.
+    /// The steps that got another result when they were postponed, but for which the violation
+    /// still occurred. Their stale results are not the cause.
     pub(super) harmless: Vec<(usize, Vec<SeenWrite>)>,
-    /// The one after which it did not.
+    /// The step that got another result when it was postponed, and for which the violation then did
+    /// not occur. Its stale result is the cause.
     pub(super) decisive: Option<(usize, Vec<SeenWrite>)>,
 }
 
@@ -54,8 +61,12 @@ pub(super) struct Rerun<'a> {
 }
 
 impl Rerun<'_> {
-    /// Holds back the session of the last of `effects`, but not at the `local` steps. This leaves the
-    /// explorer in some other state.
+    /// Finds the statement that ran too early, by trying other orders. `effects` are the steps that
+    /// the violated property examined. Each statement of the session that took the last of them is
+    /// postponed, from the last to the first, until the violation no longer occurs. The steps in
+    /// `local` use no table, and are skipped.
+    ///
+    /// This leaves the explorer in an arbitrary state, so the caller must restore it.
     pub(super) fn reorder(&mut self, effects: &BTreeSet<usize>, local: &[usize]) -> Reordering {
         let events = self.events;
         let mut found = Reordering::default();
@@ -70,7 +81,8 @@ impl Rerun<'_> {
         }
         // A limit that is reached here must not discard the trace.
         let _scope = limits::enforce(&Limits::default());
-        // Another order would lack the faults and the delays that come after its start.
+        // The new order has no faults or clock advances after the point at which it leaves the run.
+        // Only the steps after the last of those can therefore be postponed.
         let is_disturbed = |event: &Event| {
             is_fault(event.choice)
                 || matches!(event.choice, Choice::Advance(1..) | Choice::Expire(_))
@@ -105,8 +117,12 @@ impl Rerun<'_> {
         found
     }
 
-    /// Lets `others` run before `step`, and then all processes to their end. Returns `None` if they do
-    /// not get there. Sets `seen` if the step gets another result.
+    /// Returns to the state before `step`, and lets the processes in `others` run for as long as
+    /// they can. It then executes the step, and runs all processes to their end.
+    ///
+    /// Returns `Some` if they finish without a violation, `None` if they do not finish, and an
+    /// error for a violation. If the step gets another result than in the original run, `seen` is
+    /// set to the new writes that it has read.
     fn hold_back(
         &mut self,
         step: usize,
@@ -189,7 +205,8 @@ impl Rerun<'_> {
     }
 }
 
-/// Returns whether a write has a bearing on the reads and scans among `events`.
+/// Returns whether a write affects the statement whose accesses are `events`: the statement read
+/// the new version of the row, or the write changes what one of its scans finds.
 fn is_read(write: &SeenWrite, events: &[(SessionId, TraceEvent)]) -> bool {
     events.iter().any(|(_, event)| match event {
         TraceEvent::Read { row, .. } => write

@@ -10,7 +10,9 @@ use crate::program::ProcessSpec;
 pub(crate) type Locator = fn(&str, u32) -> Option<StackFrame>;
 
 impl Explorer {
-    /// Makes [`record_traces`](Self::record_traces) locate the calls of the methods of sessions too.
+    /// Makes [`record_traces`](Self::record_traces) also record the source line of each call that
+    /// Rust code makes on a session. `locator` converts a file and a line into a stack frame, or
+    /// returns `None` for code that is not the user's.
     #[doc(hidden)]
     #[must_use]
     pub fn locate_calls(mut self, locator: Locator) -> Explorer {

@@ -9,7 +9,8 @@ use rowlock_model::inspection::{ServerState, TableState};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{QueryResult, Row, Value};
 
-/// The largest number of tables that a trace includes whether or not the run touches them.
+/// The number of tables up to which a trace shows all of them. With more, it shows only the tables
+/// that the run uses.
 const SMALL_SCHEMA_TABLES: usize = 4;
 
 /// The committed tables of a server, by their IDs.
@@ -42,7 +43,8 @@ impl Tables {
         Tables(tables)
     }
 
-    /// Gives each of `tables` its index as its ID.
+    /// Creates the mapping for a run on a real server, in which the ID of a table is its index in
+    /// `tables`.
     pub(super) fn numbered(tables: &[TableState]) -> Tables {
         let table = |state: &TableState| Table {
             name: state.name.clone(),
@@ -65,7 +67,9 @@ impl Tables {
         self.0.get(&table).map_or(&[], |table| &table.columns)
     }
 
-    /// Returns a table unless the stored `row` has other columns, as before an `ALTER TABLE`.
+    /// Returns the table with this ID if `row` has as many columns as the table has now. A row that
+    /// was stored before an `ALTER TABLE` may not, and its values then cannot be matched with the
+    /// column names.
     fn with_layout_of(&self, table: u32, row: &Row) -> Option<&Table> {
         self.0
             .get(&table)
@@ -176,8 +180,8 @@ pub(super) fn trace_statement(
     traced
 }
 
-/// Like [`trace_statement`], but keeps the effects. If the statement fails, it is tried again with its
-/// text arguments converted as the wire protocol does.
+/// Like [`trace_statement`], but keeps the effects. If the statement fails, it is tried again with
+/// its text arguments converted as the wire protocol does.
 pub(super) fn trace_and_commit(
     db: &mut BoxedEngine,
     statement: &Statement,
@@ -220,8 +224,8 @@ fn trace_request(
     Some((result, events.into_iter().map(|(_, event)| event).collect()))
 }
 
-/// Joins each deletion with the insertion of the same row that follows it, which is how a `REPLACE` is
-/// traced.
+/// Joins each deletion with the insertion of the same row that follows it, which is how a `REPLACE`
+/// is traced.
 pub(super) fn join_updates(events: &[(SessionId, TraceEvent)]) -> Vec<(SessionId, TraceEvent)> {
     let mut joined: Vec<(SessionId, TraceEvent)> = Vec::with_capacity(events.len());
     for (session, event) in events {

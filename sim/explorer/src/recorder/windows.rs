@@ -1,7 +1,10 @@
 //! Finds a counterexample for each race, by pausing each process after each of its statements.
 //!
 //! A search reports the smallest run for each finding. That run can combine several races, or have
-//! several stale reads of which only one matters. [`rowlock_oracle::windows`] tells them apart.
+//! several stale reads of which only one matters. To separate them, one process is paused after a
+//! statement, the others run to their end, and the process resumes. A *race window* is a sequence
+//! of consecutive statements after each of which such a pause causes the same problem. Its first
+//! statement is the one whose result went stale. [`rowlock_oracle::windows`] computes the windows.
 
 use rowlock_model::blame::Blame;
 use rowlock_model::finding::Finding;
@@ -29,14 +32,16 @@ struct Sample {
 /// The runs in which one process was paused.
 struct PausedRuns {
     process: usize,
-    /// The run in which it comes last.
+    /// The choices of the run in which the process starts only after all other processes have run.
     serial: Vec<Choice>,
     samples: Vec<Sample>,
 }
 
 impl ActiveExploration {
-    /// Adds a violation for each further check that goes stale, and removes those that they explain
-    /// better. `tolerated` holds the findings that the caller does not want.
+    /// Makes an exploration report each race separately. It pauses each process after each of its
+    /// statements, and adds a counterexample for each read whose stale result causes a problem. A
+    /// counterexample of the search is removed if the new ones explain the same problem better. No
+    /// counterexample is added for the findings in `tolerated`.
     pub(super) fn separate_races(&mut self, exploration: &mut Exploration, tolerated: &[Finding]) {
         self.switch_plans(&[]);
         self.global.config.tolerated.clear();
@@ -67,7 +72,9 @@ impl ActiveExploration {
             }
         }
         races.sort_by_key(|(symptoms, ..)| symptoms.rank());
-        // Only the run with a fresh check tells which write to another table has relied on it.
+        // The blame from the search is reliable if its read and its write use the same table. For a
+        // write to another table, only a run in which the read is not stale shows whether the write
+        // depends on it.
         let is_settled = |blame: &Blame| blame.act.table == blame.check.table;
         let is_blamed = |finding: &Finding| {
             let mut known = exploration.violations();
@@ -124,11 +131,14 @@ impl ActiveExploration {
         }
     }
 
-    /// Runs a process alone, and pauses it after each step. Returns `None` if an order cannot be judged.
+    /// Makes one run for each step of `process`: the process runs alone up to that step, the other
+    /// processes then run, and it resumes last. Returns these runs with the problem that each has,
+    /// or `None` if one of them does not end or fails with an error.
     fn pause_after_each_step(&mut self, process: usize) -> Option<PausedRuns> {
         let start = self.global.mark();
         let mut serial = Vec::new();
-        // Only its statements matter, however it ends.
+        // This run is needed only for the statements that the process sends, so its result is
+        // ignored.
         let _ = self.run_others_first(process, &mut serial);
         self.global.undo_to(start);
         let start = self.global.mark();
@@ -170,8 +180,9 @@ impl ActiveExploration {
         Some(samples)
     }
 
-    /// Continues a run to its end, and lets `paused` go on only when no other process can. Returns
-    /// whether it gets there.
+    /// Continues the current run, and lets the process `paused` take a step only when no other
+    /// process can. The choices are appended to `path`. Returns whether the run has ended within
+    /// `MAX_STEPS`, or an error if it violates a property.
     fn run_others_first(
         &mut self,
         paused: usize,
@@ -186,8 +197,9 @@ impl ActiveExploration {
         Ok(false)
     }
 
-    /// Returns a step of the process with the lowest `rank`, or else an advance of the clock. A process
-    /// without a rank takes no step.
+    /// Returns the next choice of a run with fixed priorities: a step of the process with the
+    /// lowest `rank`, or a clock advance if no process can run. A process whose rank is `None`
+    /// takes no step. Server timeouts come last.
     fn next_choice(&mut self, rank: impl Fn(usize) -> Option<usize>) -> Option<Choice> {
         let mut enabled = Vec::new();
         let has_work = self.global.choices(&mut enabled);

@@ -29,7 +29,8 @@ const REPORT_EVERY: u64 = 1_024;
 /// counterexample.
 const BEYOND_VIOLATION: u64 = 400_000;
 
-/// The state of a frame that stands for no visit, because it was rebuilt from a path.
+/// The state number of a stack frame that was rebuilt by replaying a path, as when another thread
+/// hands over work. Such a frame has no entry of its own in the table of visited states.
 const NO_STATE: u32 = u32::MAX;
 
 /// The result of a search.
@@ -42,9 +43,9 @@ pub(crate) struct SearchResult {
     pub(crate) ends: u64,
     /// States in which a property is violated.
     pub(crate) violations: Vec<u32>,
-    /// A path to the first of them.
+    /// The choices that lead to the first violation that was found.
     pub(crate) violation_path: Vec<Choice>,
-    /// The finding of the first of them, if it has one.
+    /// The classification of the first violation that was found, if it has one.
     pub(crate) finding: Option<Finding>,
     pub(crate) graph: StateGraph,
     /// The resource limit that was reached, if any.
@@ -58,7 +59,8 @@ pub(crate) struct SearchResult {
 /// The condition under which a search stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopCondition {
-    /// Some time after the first violation, to find a small counterexample.
+    /// Continue for a limited number of states after the first violation, in order to find a
+    /// smaller counterexample.
     SmallViolation,
     /// At the first violation.
     AnyViolation,
@@ -75,13 +77,14 @@ struct Frame {
     next: usize,
     edges: usize,
     committed: u64,
-    /// The start of its sleep set in the reducer's stack.
+    /// The index in the reducer's `sleep_stack` at which the sleep set of this state starts.
     sleep_start: usize,
     /// The most recently explored choice, which joins the sleep set next.
     explored: Option<SleepEntry>,
     /// The choice that is being explored.
     taken: Option<Choice>,
-    /// The unobservable steps that were taken together with that choice.
+    /// The steps that were executed immediately after the choice in `taken`, as part of the same
+    /// transition, because no other process can observe them.
     merged: Vec<Choice>,
 }
 
@@ -206,7 +209,9 @@ impl<'a> Search<'a> {
         self.global.mark()
     }
 
-    /// Resets the search, keeping only the set of objects that steps are known to write.
+    /// Discards the visited states, the stack and the result, so that the search can start again
+    /// after an assumption has proved wrong. The reducer keeps what it has learned about the
+    /// objects that steps write.
     fn restart(&mut self) {
         self.visited = Visited::default();
         self.stack.clear();
@@ -268,7 +273,8 @@ impl<'a> Search<'a> {
                 return Ok(());
             }
         }
-        // A property that was evaluated after the last step may have observed something new.
+        // Evaluating a property after the last step may have disproved an assumption, so check once
+        // more.
         self.check_assumptions()
     }
 
@@ -292,8 +298,9 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Looks for a visit of the current state with more preemptions left and no larger sleep set.
-    /// Such a visit explores every run that this one would.
+    /// Looks for an earlier visit of the current state that had more preemptions left, and whose
+    /// sleep set (the choices that it skipped) is a subset of the current one. That visit explores
+    /// every run that the current one would, so the state need not be expanded again.
     #[inline]
     fn find_subsuming(&mut self, fingerprint: u128, asleep: SleepSetId) -> Option<Arrival> {
         let reducer = self.reducer.as_mut().filter(|r| r.enabled.sleep_sets)?;
@@ -360,7 +367,9 @@ impl<'a> Search<'a> {
             self.visited.arrive(key, asleep, wake)
         });
         if let (Some(reducer), Some(footprint)) = (&mut self.reducer, footprint) {
-            // A state that another thread has handed over may have left that thread's stack.
+            // A step that closes a cycle must not postpone the other processes. For a frame that
+            // another thread has handed over, a cycle cannot be ruled out, because the states that
+            // lead to it may have left that thread's stack.
             let may_close_cycle = arrival.was_open || is_rebuilt;
             if (!may_close_cycle || reducer.may_close_cycles())
                 && reducer.is_invisible(self.global, choice, footprint)
@@ -410,7 +419,7 @@ impl<'a> Search<'a> {
         let PathAbort::Violation { property, .. } = &abort else {
             return Err(abort);
         };
-        // Distinguish it from the same state without the violation.
+        // The salt gives the violating state another key than the same state without the violation.
         let salt = property
             .name()
             .bytes()
@@ -494,7 +503,9 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Re-enters a state that was expanded with a larger sleep set.
+    /// Pushes a state that was visited before onto the stack again, in order to explore only the
+    /// choices in `awake`. The earlier visit skipped those choices because they were in its sleep
+    /// set.
     fn reenter(&mut self, state: u32, mark: GlobalMark, awake: &[Choice], asleep: usize) {
         let choices = self.choices.len();
         self.choices.extend_from_slice(awake);

@@ -1,8 +1,9 @@
-//! Goes on after a finding.
+//! Continues a search after it has found a problem, in order to report the other problems too.
 //!
-//! Every kind of search stops at its first violation. To go on, the finding joins those that count as
-//! passing, and the whole search is repeated. The tries and the recordings of programs remain, so the
-//! part that is repeated starts no program.
+//! Every kind of search stops at its first violation. To continue, the *finding* of that violation
+//! (its kind, and the tables or other subjects concerned) is added to those that are tolerated, and
+//! the whole search is repeated. The recorded behavior of the processes is kept, so the repeated
+//! part does not start any external program again.
 
 use rowlock_engine::interrupt;
 use rowlock_model::finding::Finding;
@@ -13,15 +14,17 @@ use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 
 impl Explorer {
-    /// Lets the runs pass whose finding one of `findings` [covers](Finding::covers).
+    /// Accepts known problems. A run passes if one of `findings` [covers](Finding::covers) its own
+    /// finding, that is, has the same kind and includes all of its subjects, such as its tables.
     #[must_use]
     pub fn tolerate(mut self, findings: impl IntoIterator<Item = Finding>) -> Explorer {
         self.tolerated.extend(findings);
         self
     }
 
-    /// Makes the search go on after a violation that has a [`Finding`], as it always does after a
-    /// review. The result has one counterexample for each finding.
+    /// Makes the search continue after a violation that has a [`Finding`], so that the result has
+    /// one counterexample for each distinct finding. After a finding that only needs review, the
+    /// search always continues.
     #[must_use]
     pub fn keep_going(mut self) -> Explorer {
         self.goes_on = true;
@@ -30,8 +33,9 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Calls `body` while the judge reports only the runs that have the kind and all the subjects of
-    /// `finding`, so that a counterexample keeps them when it is changed.
+    /// Calls `body` while the check `no race` reports only those runs whose finding has the kind
+    /// and all the subjects of `finding`. This keeps a counterexample from turning into one for
+    /// another problem while it is shrunk or explained. With `None`, there is no such restriction.
     pub(crate) fn seeking<R>(
         &mut self,
         finding: Option<Finding>,
@@ -43,8 +47,10 @@ impl ActiveExploration {
         result
     }
 
-    /// Repeats `search` until it finds nothing more for review, and with `goes_on` no further violation
-    /// that has a finding. Returns the last result with the violations of all.
+    /// Repeats `search` for as long as it ends with a new finding that needs review, and tolerates
+    /// that finding from then on. If `goes_on` is set, it does the same for violations that have a
+    /// finding. Returns the result of the last search, to which the violations of the earlier ones
+    /// are added.
     pub(super) fn past_findings<T: AsMut<Exploration>>(
         &mut self,
         limits: &Limits,
@@ -59,7 +65,8 @@ impl ActiveExploration {
             let Some(violation) = last.verdict.violation() else {
                 break;
             };
-            // Tasks that are blocked on each other cannot go on, although that is tolerated.
+            // A finding that is already tolerated can still be reported, as when tasks are blocked
+            // on each other and the run cannot continue. Repeating the search would then not help.
             let is_passable = |finding: &&Finding| {
                 (goes_on || violation.is_for_review()) && !self.global.tolerates(finding)
             };

@@ -1,12 +1,14 @@
-//! Searches external programs with no delays first, and then with one more delay in each level.
+//! Searches external programs in *levels*: first without delays, and then with one more delay per
+//! run in each level. A *delay* is a pause of a program, or a reply that overtakes an earlier one.
 //!
-//! The runs of the programs cost far more than the states. So the levels beyond the required one get
-//! a limited number of runs.
+//! Starting a program is far more expensive than exploring a state. The levels beyond the required
+//! one may therefore start the programs only a limited number of times.
 //!
-//! If the data-flow analysis cannot derive a deadline, each pause also goes on to its greatest length,
-//! which multiplies the cost of a level. That alone must not decide whether the next level is tried, or the
-//! way in which a lease is written would decide which bugs are found. So a level that is too costly is still
-//! searched for a violation with the pauses that end at known deadlines.
+//! A pause normally ends at a known deadline, such as the end of a lease. If the data-flow analysis
+//! cannot derive a deadline, each pause is also tried with its maximum length, which multiplies the
+//! cost of a level. That cost alone must not prevent the next level, because the bugs that are
+//! found would then depend on how the SQL of a lease is written. A level that is too expensive is
+//! therefore still searched for a violation, but only with the pauses that end at known deadlines.
 
 use std::ops::ControlFlow;
 
@@ -25,27 +27,34 @@ use crate::explorer::ActiveExploration;
 use crate::program::{ExternalProgram, ProcessSpec};
 use crate::progress::{OnProgress, Progress};
 
-/// The number of delays that must be explored unless the bounds name one.
+/// The number of delays per run that is always explored if the bounds do not specify one. A delay
+/// is a pause of a program, or a reply that overtakes an earlier one.
 const REQUIRED_DELAYS: u32 = 1;
 
-/// The number of runs of each program, and of states, that all further levels may use.
+/// The budget that is shared by all searches with more delays than are required: how often each
+/// external program may be started, and how many states may be visited.
 const OPTIONAL_RUNS: u64 = 32;
 const OPTIONAL_STATES: u64 = 200_000;
 
-/// The number of runs of each program that the search for a smaller counterexample may use.
+/// How often each external program may be started again in the search for a smaller counterexample.
 pub(crate) const MINIMIZE_RUNS: u64 = 16;
 
-/// The lengths to which a long advance of the clock is shortened if possible, in seconds.
+/// The lengths in seconds that are tried in place of a long clock advance in a counterexample. Most
+/// are just above a common timeout, such as 30 or 60 seconds.
 const SHORTER_ADVANCES: [i64; 15] = [
     2, 3, 6, 11, 16, 21, 31, 46, 61, 91, 121, 301, 601, 901, 1_801,
 ];
 
-/// A search for one bound on preemptions and one on delays.
+/// A function that runs one search with the currently set bounds on preemptions and delays.
 type Pass<'a, T> =
     dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
 
-/// Returns whether the level after one that has used these runs and states is unlikely to finish within the
-/// `spare` ones. A level that cannot finish is wasted, and each costs several times the one before.
+/// Returns whether the search with one more delay per run is unlikely to finish within the
+/// remaining budget. Both arguments are pairs of program runs and states: what the last search has
+/// used, and what is left.
+///
+/// Each additional delay makes a search several times as expensive, and a search that cannot finish
+/// is wasted.
 fn is_next_too_costly((runs, states): (u64, u64), spare: (u64, u64)) -> bool {
     2 * runs > spare.0 || 4 * states > spare.1
 }
@@ -64,13 +73,17 @@ fn is_stopped(reason: &IncompleteReason) -> bool {
 }
 
 impl ActiveExploration {
-    /// Returns how often the limit on runs has cut off a history.
+    /// Returns how often a path of a search was abandoned because an external program had reached
+    /// the limit on how often it may be started.
     pub(crate) fn refusals(&self) -> u64 {
         self.programs().map(ExternalProgram::refusals).sum()
     }
 
-    /// Calls `body` while each program may be started this many more times. Also returns whether that
-    /// was too few, in which case only a violation that `body` has found means anything.
+    /// Calls `body` while each external program may be started at most `runs` more times.
+    ///
+    /// Returns the result of `body`, and whether it needed more starts than that. In that case,
+    /// some paths were abandoned, so a violation that `body` has found is real, but a passing
+    /// result proves nothing.
     pub(crate) fn with_more_runs<R>(
         &mut self,
         runs: u64,
@@ -100,7 +113,8 @@ impl ActiveExploration {
         (result, is_cut_short)
     }
 
-    /// Like [`with_more_runs`](Self::with_more_runs), with a limit on the states of each search too.
+    /// Like [`with_more_runs`](Self::with_more_runs), with a limit on the states of each search
+    /// too.
     fn within<R>(
         &mut self,
         (runs, states): (u64, u64),
@@ -121,7 +135,9 @@ impl ActiveExploration {
         (result, is_cut_short || is_too_large)
     }
 
-    /// Sets the bound on delays for the following searches.
+    /// Sets the number of delays per run for the following searches, and passes on to them what is
+    /// currently known about how each program uses the time. A delay is a pause of a program, or a
+    /// reply that overtakes an earlier one.
     pub(crate) fn begin_level(&mut self, count: u32) {
         self.global.set_delays(count);
         self.global.findings.has_more_delays = false;
@@ -135,8 +151,9 @@ impl ActiveExploration {
         });
     }
 
-    /// Finds out which pauses the programs notice in the histories so far. Returns whether the last
-    /// search has not known that.
+    /// Repeats the recorded runs of the external programs with pauses, to find out which pauses
+    /// change their behavior. Returns whether this has revealed something that the last search did
+    /// not take into account.
     fn examine_time_use(&mut self) -> bool {
         let max_delay = self.global.max_delay_micros();
         let mut is_new = false;
@@ -150,8 +167,13 @@ impl ActiveExploration {
         is_new
     }
 
-    /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds
-    /// a violation or is the last. Returns the result of the last level that has finished.
+    /// Searches with no delays, and then with one more delay per run each time. A delay is a pause
+    /// of a program, or a reply that overtakes an earlier one. For each number of delays, or
+    /// *level*, `search` is called [once per bound on preemptions](Self::in_passes).
+    ///
+    /// This ends at a violation, at the user's bound on delays, when further delays cannot add any
+    /// behavior, or when the next level would be too expensive. Returns the result of the last
+    /// level that has finished.
     pub(super) fn in_levels<T: AsMut<Exploration>>(
         &mut self,
         progress: &mut OnProgress<'_>,
@@ -206,7 +228,8 @@ impl ActiveExploration {
                 break;
             }
             if level >= required && is_next_too_costly((new_runs, states), spare) {
-                // The share of the new runs that a part of the level needs is about that of the new states.
+                // Estimates the program runs that a part of this level needs, assuming that the new
+                // runs are proportional to the new states.
                 let runs_for = |part: u64| {
                     new_runs * part.saturating_sub(earlier_states)
                         / states.saturating_sub(earlier_states).max(1)
@@ -245,13 +268,21 @@ impl ActiveExploration {
         for program in self.programs() {
             program.note_server(&*self.global.db);
         }
-        // Each alternative plan repeats the search.
+        // The search is repeated for each alternative query plan. With delays, that would be too
+        // expensive.
         self.global.set_delays(0);
         Ok(found)
     }
 
-    /// Searches the level after `level` without the longest pauses, if that is cheap. `runs_for` estimates the runs
-    /// of a part of `level` from its states. Returns only a finding, since the search covers no whole level.
+    /// Looks for a violation with `level + 1` delays when a full search with that many would be too
+    /// expensive. Pauses end only at known deadlines, and are not also tried with their maximum
+    /// length.
+    ///
+    /// To predict the cost, it first repeats the search with `level` delays in the same way.
+    /// `runs_for` estimates the number of program runs from that search's number of states, and
+    /// `spare` is the remaining budget of runs and states. A result is returned only if it has a
+    /// violation or an unsupported feature, since a passing result would not cover all runs with
+    /// that many delays.
     fn seek_at_deadlines<T: AsMut<Exploration>>(
         &mut self,
         level: u32,
@@ -272,7 +303,8 @@ impl ActiveExploration {
             run.global.config.has_longest_pauses = true;
             found.map(|found| (found, is_cut_short))
         };
-        // The histories of this level are already recorded.
+        // The programs have already been recorded for this number of delays, so no new runs are
+        // needed.
         let (mut part, is_cut_short) = search_level(self, level, (0, spare.1 / 4))?;
         let states = part.as_mut().counts.states;
         if is_cut_short || is_next_too_costly((runs_for(states), states), spare) {
@@ -282,7 +314,8 @@ impl ActiveExploration {
         Ok(is_finding(next.as_mut()).then_some(next))
     }
 
-    /// Repeats the search of a level until its histories show no further use of the time.
+    /// Runs `search` with `level` delays, and repeats it for as long as it passes and its new runs
+    /// reveal another way in which a program depends on the time.
     fn until_examined<T: AsMut<Exploration>>(
         &mut self,
         level: u32,
@@ -350,9 +383,13 @@ impl ActiveExploration {
             .filter(|replayed| replayed.violation.as_ref().is_some_and(is_same))
     }
 
-    /// Bisects the longest advance of a counterexample if it skips far ahead, which a search does
-    /// when it does not know which deadline matters. Returns the replay of the result, or `None` if the
-    /// clock does not advance.
+    /// Shortens the longest clock advance of a counterexample if it is more than half of the
+    /// maximum delay. A search advances that far when it does not know which deadline matters. A
+    /// binary search over `SHORTER_ADVANCES` finds the shortest length that still violates the
+    /// property.
+    ///
+    /// Returns the replay of the resulting counterexample, or `None` if the clock never advances or
+    /// the replay does not repeat the violation.
     fn shorten_advances(&mut self, violation: &mut Violation) -> Option<ReplayResult> {
         let events = violation.schedule.events.iter().enumerate();
         let advances = events.filter_map(|(at, event)| match event.choice {

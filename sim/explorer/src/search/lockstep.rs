@@ -1,7 +1,8 @@
-//! Tries the schedule in which the processes take one step each in turn, before any other.
+//! Tries the *lockstep* schedule before any other. In it, the processes alternate after every step.
 //!
-//! That schedule has every process read before any other writes, so it shows most races of identical
-//! requests. It matters for external programs, which must run again for each new history.
+//! With identical requests, every process then reads before any other writes, which exposes most of
+//! their races. Finding a race early matters for external programs, which must be started again for
+//! each new sequence of replies.
 
 use rowlock_engine::database::Footprint;
 use rowlock_model::schedule::Choice;
@@ -14,14 +15,17 @@ use crate::state::global::{GlobalState, PathAbort};
 
 const STEPS_MAX: usize = 2_000;
 
-/// The length up to which a schedule is short enough to search for the smallest one instead.
+/// The number of steps up to which a violating lockstep schedule is not reported. For such a short
+/// run, the exhaustive search can be expected to find a smaller counterexample.
 const SHORT_SCHEDULE: usize = 60;
 
 /// A choice with its process and its footprint.
 type Taken = (Choice, Option<usize>, Footprint);
 
 impl ActiveExploration {
-    /// Returns the result of the exploration if the schedule is long and violates a property.
+    /// Runs external programs in lockstep, so that they alternate after every step. If that
+    /// violates a property and takes more than `SHORT_SCHEDULE` steps, returns it as the result of
+    /// the whole exploration. Otherwise returns `None`, and the caller runs the exhaustive search.
     pub(super) fn try_lockstep(&mut self) -> Result<Option<Exploration>, ExploreError> {
         if !self.global.config.has_programs {
             return Ok(None);
@@ -37,10 +41,10 @@ impl ActiveExploration {
         let finding = match result {
             _ if self.global.observation_count() != observed => return self.try_lockstep(),
             Err(PathAbort::Violation { finding, .. }) if taken.len() > SHORT_SCHEDULE => finding,
-            // The search stops at once, and says why.
+            // The search that follows is interrupted too, and reports the limit.
             Err(PathAbort::Error(ExploreError::Interrupted(_))) => return Ok(None),
             Err(PathAbort::Error(error)) => return Err(error),
-            // The search finds it again.
+            // The search that follows finds a violation or an unsupported feature again.
             Ok(()) | Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {
                 return Ok(None);
             }
@@ -91,7 +95,8 @@ impl ActiveExploration {
 }
 
 /// Reorders independent steps so that each process runs for as long as possible, which is easier to
-/// read. The clock conflicts with nearly everything but rarely matters, so the result must be checked.
+/// read. Conflicts on the clock are ignored, because nearly all steps have one and it rarely
+/// matters. The caller must therefore check that the new order still violates the property.
 fn group_by_process(taken: &[Taken]) -> Vec<Choice> {
     let own = |objects: &[u64]| {
         let own = objects.iter().filter(|id| **id >= Footprint::SHARED_BELOW);

@@ -70,8 +70,8 @@ impl ActiveExploration {
             preemptions: used(|c| matches!(c, Choice::Preempt(..))),
             ..all
         };
-        // A fault may be replaceable by one of another kind, or by a clock advance, which costs
-        // less.
+        // A smaller counterexample may replace a fault by one of another kind, or by a clock
+        // advance, which ranks as simpler than a fault.
         let faults = used(|c| is_fault(*c));
         // The exhaustive search prefers any schedule that needs fewer preemptions.
         for preemptions in 0..narrow_budget.preemptions {
@@ -151,8 +151,8 @@ impl ActiveExploration {
         if requested.is_empty() {
             return Ok(None);
         }
-        // A cycle must return to exactly the same state, regardless of the preceding search's
-        // abstractions.
+        // Liveness looks for cycles, which must return to exactly the same state. The order of rows
+        // must therefore count, even if the preceding search ignored it.
         self.global.db.set_row_order(Abstraction::Exact);
         let graph = LivenessChecker::new(&mut self.global, limits);
         let result = graph.run(&requested, progress);

@@ -29,7 +29,8 @@ pub struct OutcomeSet {
 }
 
 impl ActiveExploration {
-    /// Prepares to collect outcomes. The result of `query`, if any, stands for a terminal state.
+    /// Prepares the search to collect its distinct terminal states. If `query` is given, two
+    /// terminal states count as equal when that query has the same result in both.
     pub(crate) fn track_outcomes(&mut self, query: Option<&str>) {
         let db = &mut self.global.db;
         self.checks.outcome_query = query.map(|sql| db.prepare(sql));
@@ -41,7 +42,8 @@ impl ActiveExploration {
 }
 
 impl GlobalState {
-    /// Hashes a terminal state. Process histories are omitted.
+    /// Hashes a terminal state: the server, the phase of each process (such as finished or
+    /// crashed), and the monitors. The replies that the processes have received are not included.
     pub(crate) fn outcome_hash(&mut self) -> u128 {
         let server = self.with_abstraction(|db| db.fingerprint());
         let mut sum = mix(1, server as u64, (server >> 64) as u64);
@@ -60,8 +62,8 @@ impl GlobalState {
         Ok(digest.finish128())
     }
 
-    /// Calls `inspect` on the server with row order and absolute time abstracted away, unless they
-    /// have been observed.
+    /// Calls `inspect` on the server while its fingerprint ignores the physical order of rows and
+    /// the absolute time. Either one still counts if the result of a statement has depended on it.
     pub(crate) fn with_abstraction<R>(&mut self, inspect: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let order = self.db.row_order();
         let clock = self.db.clock_abstraction();

@@ -22,8 +22,10 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
-    /// Tries the lockstep schedule, runs `search` [in passes](Self::in_passes) with the default plans,
-    /// and explores the alternative plans.
+    /// Runs all phases of an exhaustive exploration. For external programs, it first tries the
+    /// schedule in which the processes alternate after every step. It then calls `search` [once per
+    /// bound on preemptions](Self::in_passes) with the default query plans, and for external
+    /// programs also once per bound on delays. Finally, it explores the alternative query plans.
     pub(crate) fn in_passes_and_plans<T: AsMut<Exploration> + From<Exploration>>(
         &mut self,
         limits: &Limits,
@@ -58,7 +60,8 @@ impl ActiveExploration {
             let has_more = bound < self.bounds.preemptions
                 && (bound == 0 || self.global.findings.has_preemption);
             match &mut result.as_mut().verdict {
-                // A `sometimes` condition may need a preemption.
+                // A vacuous result is not final either: a `sometimes` condition may occur only with
+                // a preemption.
                 Verdict::Holds | Verdict::Vacuous(_) if has_more => bound += 1,
                 Verdict::Incomplete(reason) if bound > 0 => {
                     *reason = reason.clone().at(SearchStage::AfterPreemptions(bound - 1));

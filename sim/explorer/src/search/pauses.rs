@@ -14,9 +14,10 @@ pub struct LongestPause {
     pub process: Arc<str>,
     /// The length of the pause, in microseconds.
     pub micros: i64,
-    /// Whether the process had not started.
+    /// Whether the pause came before the first step of the process, so that it merely started late.
     pub is_late_start: bool,
-    /// Whether it has still not started at the end of the run, so that the pause only let time pass.
+    /// Whether the process has still not started at the end of the run. The run then does not need
+    /// this process to be slow, and the pause only served to let time pass.
     pub is_absent: bool,
 }
 
@@ -34,7 +35,8 @@ impl PauseLog {
         self.current.resize(global.state.processes.len(), 0);
         for (process, micros) in self.current.iter_mut().enumerate() {
             let is_paused = global.state.processes[process].pause.is_paused();
-            // A process that goes on without a late start had started before its pause.
+            // If the process takes a step other than a late start, it had already started before
+            // its pause.
             let goes_on = matches!(choice, Choice::Step(own, request)
                 if usize::from(own.0) == process && request.0 != START_REQUEST);
             match choice {
@@ -43,7 +45,8 @@ impl PauseLog {
                 _ => {}
             }
             let is_late_start = global.is_at_start(process) && !goes_on;
-            // A late start comes with the pause of another process, and is the less surprising.
+            // A late start often coincides with the pause of another process. If both are equally
+            // long, the pause is reported, because it is the more surprising one.
             let is_longer =
                 |old: &LongestPause| (*micros, !is_late_start) > (old.micros, !old.is_late_start);
             if *micros > 0 && self.longest.as_ref().is_none_or(is_longer) {

@@ -12,7 +12,8 @@ use rowlock_model::verdict::{Exploration, Remainder, Verdict};
 use super::plans::has_warning;
 use crate::explorer::Explorer;
 
-/// Every `count`th alternative plan of an exploration. Clones share one log.
+/// The part of an exploration's alternative query plans that one machine explores: every `count`th
+/// plan, starting at `index`. Clones write to the same log.
 #[derive(Clone, Debug)]
 pub struct PlanShare {
     index: usize,
@@ -20,13 +21,15 @@ pub struct PlanShare {
     log: Arc<Mutex<PlanLog>>,
 }
 
-/// The searches that a share started. Each entry has the position of a plan among all alternatives,
-/// the plan, and the share's coverage before its search.
+/// The alternative query plans that one machine has started to explore. Each entry has the position
+/// of the plan among all alternatives, the plan, and the machine's totals just before the search
+/// with that plan.
 pub type PlanLog = Vec<(usize, PlanChoice, PlanCoverage)>;
 
 impl Explorer {
-    /// Explores only a share of the alternative plans. The result is not a verdict until
-    /// [`PlanShare::combine`] has joined it with those of the other shares.
+    /// Restricts the alternative query plans that are explored to one machine's share of them. The
+    /// result is not a valid verdict until [`PlanShare::combine`] has joined it with the results of
+    /// the other shares.
     #[doc(hidden)]
     #[must_use]
     pub fn plan_share(mut self, share: Option<PlanShare>) -> Explorer {
@@ -56,13 +59,14 @@ impl PlanShare {
         is_own
     }
 
-    /// Forgets the searches so far, because the exploration repeats them after a finding.
+    /// Clears the log of the plans that were explored. The exploration starts over after each
+    /// finding, and then explores them again.
     pub(super) fn clear_log(&self) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         log.clear();
     }
 
-    /// Returns the searches that the exploration has started.
+    /// Returns the log of the alternative plans that this share has started to explore.
     pub fn log(&self) -> PlanLog {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         log.clone()
@@ -85,10 +89,14 @@ impl PlanShare {
         combined
     }
 
-    /// Joins results that have no violation except the one at which they have stopped.
+    /// Combines the results of the machines among which the alternative query plans were divided,
+    /// into the result that a single machine would have had. The caller has removed the violations
+    /// that a search continued past, so each result has at most the one at which it stopped.
     fn combine_last_searches(shares: &[(Exploration, PlanLog)]) -> Exploration {
         let results = || shares.iter().map(|(result, _)| result);
-        // The first search decided. The shares can differ only in whether they ran out of resources.
+        // A result that still has the default mode ended in the search with the default plans. All
+        // shares run that same search, so they can differ only in whether they ran out of
+        // resources.
         let early = results().filter(|result| result.plans.mode == PlanMode::Default);
         let is_violated = |result: &&Exploration| result.verdict.violation().is_some();
         if let Some(result) = early.max_by_key(is_violated) {
@@ -113,7 +121,8 @@ impl PlanShare {
         };
         let mut first_unexplored = None;
         for (_, plan, before, after, is_final, result) in searches {
-            // An undivided exploration skips this plan, but the warning was in another share.
+            // An undivided exploration would have skipped this plan, because its statement already
+            // has a warning. This share did not know that, since another share found the warning.
             if has_warning(&plans.warnings, plan) && !is_final {
                 continue;
             }

@@ -4,8 +4,9 @@
 //! alternative plan that the server reported during it. One statement deviates at a time, and its
 //! plan is fixed for the whole run, so the cost is linear in the number of plans.
 //!
-//! InnoDB reports a delayed purge in the same way. It does not depend on the size of a table, so its
-//! search counts toward the verdict like the first one. So does a violation that needs PostgreSQL to
+//! The InnoDB simulator reports a delayed purge of deleted rows as if it were another plan. Unlike
+//! a plan, it can occur whatever the size of a table, so a violation that needs it determines the
+//! verdict, and is not just a warning. The same applies to a violation that needs PostgreSQL to
 //! have cached a statement.
 
 use std::ops::ControlFlow;
@@ -40,8 +41,9 @@ impl GlobalState {
     /// Makes the listed statements use the given plans. Must be called in the initial state,
     /// between searches.
     ///
-    /// The memo table and the reducer's footprints last for one search only, and the tries and
-    /// monitors depend only on responses, so none of them holds results of other plans.
+    /// No cache needs to be cleared. The memoized steps and the reducer's footprints last for one
+    /// search only, and the recorded behavior of the processes and the monitors depends only on the
+    /// responses that they get.
     pub(crate) fn use_plans(&mut self, plans: &[PlanChoice]) {
         self.db.use_plans(plans);
         if let Some(serial) = &mut self.state.serial {
@@ -209,7 +211,8 @@ impl ActiveExploration {
     }
 }
 
-/// Returns the verdict of an exploration whose search with `plan` was stopped, as described.
+/// Returns the `incomplete` verdict for an exploration that was stopped while it searched with
+/// `plan`. `description` is the reason, such as the limit that was reached.
 fn stopped_with(description: String, plan: PlanChoice) -> Verdict {
     Verdict::Incomplete(IncompleteReason::Stopped(description).at(SearchStage::Plan(plan)))
 }

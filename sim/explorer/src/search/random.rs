@@ -63,7 +63,9 @@ pub(crate) struct SampleResult {
     pub(crate) violation: Option<Vec<Choice>>,
     pub(crate) stopped: Option<String>,
     pub(crate) unsupported: Option<Unsupported>,
-    /// Whether an execution failed after a new observation, so that the search must start again.
+    /// Whether the sampling must start again, because an execution could not be evaluated. Either
+    /// it failed while it needed data that the server did not track yet, or the serial runs to
+    /// compare it with are missing.
     is_stale: bool,
 }
 
@@ -323,7 +325,9 @@ impl<'a> Sampler<'a> {
         }
     }
 
-    /// Decides whether a sleep ends now. Unlike a fault, that is as likely as any other choice.
+    /// Decides at random whether the next choice ends the sleep of a process, and returns that
+    /// choice if so. Faults are placed at positions that are drawn in advance, but the end of a
+    /// sleep is as likely as any other enabled choice.
     fn draw_wake_up(&mut self, choices: &[Choice]) -> Option<Choice> {
         if !choices.iter().any(|choice| self.global.ends_sleep(*choice)) {
             return None;
@@ -332,8 +336,9 @@ impl<'a> Sampler<'a> {
         self.global.ends_sleep(drawn).then_some(drawn)
     }
 
-    /// Draws a fault, a preemption or a clock advance. All advances together are as likely as one of
-    /// the others, so that the many stops of the clock do not crowd those out.
+    /// Draws a fault, a preemption or a clock advance. All clock advances together are only as
+    /// likely as one of the other choices. There can be many times to advance to, which would
+    /// otherwise make faults rare.
     fn draw_fault(&mut self, choices: &[Choice], has_work: bool) -> Choice {
         let optional = choices.iter().filter(|choice| !is_work(**choice));
         let (advances, mut others): (Vec<Choice>, Vec<Choice>) =

@@ -27,22 +27,27 @@ pub struct ReplayResult {
     pub violation: Option<(Property, String)>,
     /// See [`Violation::finding`].
     pub finding: Option<Finding>,
-    /// See [`Violation::blame`]. It has no places or signatures, and only a recorded run has it.
+    /// The statements that caused the violation; see [`Violation::blame`]. They are derived only if
+    /// the replay had a [`Recorder`], and their source locations and signatures are not filled in
+    /// yet.
     pub blame: Vec<Blame>,
     /// See [`Violation::answers`].
     pub answers: Vec<String>,
-    /// The outcome beside the closest serial one, if there is a finding and a trace.
+    /// The outcome of the run together with that of the most similar run in which the processes run
+    /// one after another. It is present only if the replay was recorded and has a finding.
     #[doc(hidden)]
     pub contrast: Option<rowlock_oracle::Contrast>,
     /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something, with its output.
     pub output: Vec<(String, String)>,
-    /// The index of each event that is about a request of an external program, with the index of the
-    /// process and the origin of the request.
+    /// For each event that sends or completes a request of an external program: the index of the
+    /// event, the index of the process, and the value with which the program can look up the call
+    /// stack of the request.
     #[doc(hidden)]
     pub origins: Vec<(usize, usize, RequestOrigin)>,
-    /// The index of each event that is about a call of a session's method, with that call.
+    /// For each event that belongs to a call of a session's method in Rust code: the index of the
+    /// event, and the source location of that call.
     #[doc(hidden)]
     pub callers: Vec<(usize, &'static std::panic::Location<'static>)>,
     /// Whether all processes had finished at the end.
@@ -86,7 +91,8 @@ impl GlobalState {
         self.replay_steps(checks, &steps, None)
     }
 
-    /// Like [`replay`](Self::replay), for a schedule, which names its preemption points.
+    /// Like [`replay`](Self::replay), but takes a schedule. A schedule identifies the points at
+    /// which statements are preempted by their descriptions instead of their numbers.
     pub(crate) fn replay_schedule(
         &mut self,
         checks: &mut PropertyChecker,
@@ -99,7 +105,9 @@ impl GlobalState {
         });
         self.set_preemptions(self.state.budget.preemptions.max(schedule.preemptions()));
         let steps = Vec::from_iter(steps);
-        // A recorded replay cannot be repeated, so the serial runs with its jumps must be known.
+        // A run in which the clock advances is compared with serial runs that have the same
+        // advances. A replay with a recorder cannot start again if those are missing, so a plain
+        // replay requests them first.
         let advances = steps
             .iter()
             .any(|(choice, _)| matches!(choice, Choice::Advance(_)));
@@ -163,8 +171,9 @@ impl GlobalState {
             enabled.clear();
             self.choices(&mut enabled);
             // The search that found the schedule may have learned of deadlines from statements that
-            // have not run yet.
-            // Those also decide when a paused program may resume.
+            // have not run yet in this replay. Those deadlines determine which clock advances are
+            // listed and when a paused program may resume, so such choices are accepted even if
+            // they are not listed.
             let has_programs = self.config.has_programs;
             let has_clock_budget =
                 has_programs || (self.state.budget.clock > 0 && !self.is_complete());
@@ -300,7 +309,8 @@ impl GlobalState {
         let events = histories.len() - 1;
         let is_counted = |at: usize| {
             let [before, after, last] = [at, at + 1, events].map(|at| histories[at][monitor]);
-            // Most events of the live mode belong to other jobs.
+            // In the live mode, most events that the monitor counts belong to other jobs than the
+            // one that violates the property.
             if self.config.is_live {
                 self.monitors[monitor].contributes(before, after, last)
             } else {
@@ -343,7 +353,8 @@ impl GlobalState {
         }
     }
 
-    /// Records the origin of the request that the last choice was about, which is `event`.
+    /// Records where in the code the request of the last choice was made, so that a report can show
+    /// its source line. `event` is the index of that choice in the schedule.
     fn add_origin(&self, event: usize, replayed: &mut ReplayResult) {
         let process = self.effects.process.map(usize::from);
         let Some((process, (node, at))) = process.zip(self.effects.request) else {

@@ -23,8 +23,8 @@ const ATTEMPTS_MAX: u32 = 20_000;
 type Cost = (usize, usize, usize, usize, Vec<PackedChoice>);
 
 impl GlobalState {
-    /// Shrinks a failing schedule while the same property still fails. It fails that property also
-    /// if an error ends the shrinking.
+    /// Replaces `best` with smaller and smaller schedules that still violate `property`. Even if
+    /// this returns an error, `best` is a schedule that violates the property.
     pub(crate) fn shrink(
         &mut self,
         checks: &mut PropertyChecker,

@@ -1,8 +1,8 @@
 //! Moves the clock advances of a counterexample away from the deadlines that follow them.
 //!
 //! The search stops the clock 1 ms before a deadline. Statements take time on a real server, so a
-//! replay would miss that moment. Usually any time in a longer span will do, and its middle is the
-//! most likely to be reproduced.
+//! replay there would miss that moment. Usually the violation occurs at any time in a longer
+//! interval, and the middle of that interval is the easiest to reproduce.
 
 use rowlock_model::Property;
 use rowlock_model::schedule::Choice;
@@ -11,12 +11,16 @@ use crate::property::check::PropertyChecker;
 use crate::state::global::GlobalState;
 use crate::state::stops::MARGIN_MICROS;
 
-/// The delay that an advance must tolerate to be left alone, in microseconds.
+/// The margin that a clock advance in a counterexample should have, in microseconds. If the
+/// violation still occurs when the advance is this much longer, the advance is not changed.
 const DELAY_MICROS: i64 = 20_000;
 
 impl GlobalState {
-    /// Shortens each advance of a violating path that cannot be a little longer, as far as the same
-    /// property still fails. Returns whether the path has changed.
+    /// Makes a counterexample less sensitive to timing, so that it can be reproduced on a real
+    /// server. If a clock advance in `path` cannot be slightly longer without losing the violation,
+    /// it is shortened to about the middle of the range of lengths that still violate `property`.
+    /// An advance by the maximum delay is shortened too, if possible. Returns whether the path has
+    /// changed.
     pub(crate) fn add_slack(
         &mut self,
         checks: &mut PropertyChecker,
@@ -84,8 +88,8 @@ impl GlobalState {
     }
 }
 
-/// Returns `path` with another length for the advance at index `at`. If `keeps_later_times`, the next
-/// advance makes up for the difference.
+/// Returns `path` with another length for the advance at index `at`. If `keeps_later_times`, the
+/// next advance makes up for the difference.
 fn with_advance(path: &[Choice], at: usize, micros: i64, keeps_later_times: bool) -> Vec<Choice> {
     let mut path = path.to_vec();
     let mut advances = path[at..].iter_mut().filter_map(|choice| match choice {

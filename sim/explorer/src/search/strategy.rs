@@ -58,8 +58,9 @@ pub(crate) struct Scheduler {
     steps: u64,
 }
 
-/// If `choice` is an option of a nondeterministic choice, replaces it with a random option.
-/// Priorities rank only processes, and would always select the first.
+/// If the process of `choice` is choosing among several options nondeterministically, returns one
+/// of those options at random. Otherwise returns `choice`. Priorities rank only processes, so they
+/// would always select the first option.
 fn draw_option(rng: &mut impl Rng, global: &GlobalState, choice: Choice) -> Choice {
     let Choice::Step(process, _) = choice else {
         return choice;

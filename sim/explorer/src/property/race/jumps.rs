@@ -1,9 +1,13 @@
-//! Judges the runs in which the clock has jumped.
+//! Implements `no race` for the runs in which the clock has *jumped*, that is, advanced because of
+//! a pause or the clock budget.
 //!
-//! Such a run may differ from the serial ones only because a lease or a code has expired, so it is also
-//! compared with the serial runs that have the same jumps between their turns. Those start from the initial
-//! state, and for programs they are costly. So a run that needs them passes for now, and makes the search
-//! start again, as an observation of the server does. Its next start runs them.
+//! Such a run may differ from the serial runs only because a lease or a one-time code has expired,
+//! which is no race. It is therefore also compared with serial runs that have the same jumps
+//! between one process or request and the next.
+//!
+//! Those serial runs must start from the initial state, and are expensive for external programs, so
+//! they are made on demand. A run that needs them passes provisionally and makes the search
+//! restart. The serial runs are made at that restart, before the run is reached again.
 
 use rowlock_model::finding::FindingKind;
 use rowlock_oracle::{Judgment, Oracle};
@@ -14,8 +18,14 @@ use crate::state::global::{GlobalState, PathAbort};
 use crate::state::outcome::serial_results::{JumpRuns, SerialResults};
 
 impl SerialResults {
-    /// Judges a run by calling `judge_with` for the oracle of each series of `jumps`. Returns the
-    /// mildest judgment, or `None` if the run holds or serial runs are missing.
+    /// Compares a run with the serial runs, in which the processes run one after another.
+    /// `judge_with` compares it with one set of serial outcomes, and returns the difference if
+    /// there is one.
+    ///
+    /// `jumps` lists the sequences of clock advances that could explain a difference, and the run
+    /// is compared with the serial runs that have each of them. Returns the least severe
+    /// difference. Returns `None` if any comparison passes, or if the serial runs for a sequence
+    /// are missing, in which case they are requested.
     pub(super) fn judge(
         &mut self,
         jumps: &[Vec<i64>],
@@ -25,7 +35,8 @@ impl SerialResults {
             return judge_with(self.oracle.as_ref()?);
         }
         let first = judge_with(self.after_jump.as_ref()?)?;
-        // An overwritten value is found only in a run that has a serial outcome.
+        // The kind `Overwrite` means that the outcome already matches a serial run, so further
+        // serial runs would not change the result.
         if first.finding.kind == FindingKind::Overwrite || self.omits_jumps {
             return Some(first);
         }
@@ -44,8 +55,10 @@ impl SerialResults {
     }
 }
 
-/// Returns every way to place jumps of these lengths, in order, in a serial run with this number of turns.
-/// Any jump but the first may also follow the last turn, where it has no effect.
+/// Returns every way to insert clock jumps with the lengths in `series`, in that order, into a
+/// serial run. The run has `turns` parts, each of which is the work of one process or HTTP request,
+/// and a jump comes before one of them. Any jump except the first may also come after the last
+/// part, where it has no effect.
 fn placements(series: &[i64], turns: usize) -> Vec<Vec<Jump>> {
     let Some((&micros, earlier)) = series.split_last() else {
         return vec![Vec::new()];
@@ -65,11 +78,14 @@ fn placements(series: &[i64], turns: usize) -> Vec<Vec<Jump>> {
 }
 
 impl GlobalState {
-    /// Returns the series of jumps to consider for the current run, as lengths in microseconds: the sum of
-    /// its jumps, and then each one alone. Sleeps and timeouts count as one if no serial run takes that long.
+    /// Returns the sequences of clock jumps that could explain why the current run differs from the
+    /// serial runs. The run is also compared with serial runs that contain each sequence. All
+    /// lengths are in microseconds.
     ///
-    /// The last series has all of its jumps in order. That is left out for programs, which would have to
-    /// run again for each way to place them.
+    /// The sequences are a single jump by the sum of the run's jumps, each jump alone, and finally
+    /// all jumps in order. The last is omitted for external programs, which would have to be
+    /// started again for each way to place the jumps. The time that passed in sleeps and timeouts
+    /// counts as one more jump if no serial run takes that long.
     pub(super) fn jumps(&self) -> Vec<Vec<i64>> {
         let (Some(race), false) = (&self.race, self.state.processes.is_empty()) else {
             return Vec::new();
@@ -90,14 +106,16 @@ impl GlobalState {
         series
     }
 
-    /// Returns the series of jumps for which a run has lacked the serial runs, if there is one.
+    /// Returns the lengths of a sequence of clock jumps whose serial runs are needed to evaluate
+    /// some run, but have not been made yet. Returns `None` if none are missing.
     pub(crate) fn wanted_jump(&self) -> Option<Vec<i64>> {
         let mut jumps = self.race.as_ref()?.serial_results.jumps.iter();
         let (series, _) = jumps.find(|(_, runs)| matches!(runs, JumpRuns::Wanted))?;
         Some(series.clone())
     }
 
-    /// Runs the serial runs that earlier runs have lacked. The current state must be the initial one.
+    /// Makes the missing serial runs with clock jumps, which were requested when a run with such
+    /// jumps could not be evaluated. The current state must be the initial one.
     pub(crate) fn learn_wanted_jumps(&mut self) -> Result<(), ExploreError> {
         while let Some(series) = self.wanted_jump() {
             let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
@@ -123,7 +141,7 @@ impl GlobalState {
             match SerialRuns::collect(self, &jumps) {
                 Ok(found) => oracle = oracle.with_serial_runs(&found.into_runs()),
                 Err(PathAbort::Error(error)) => return Err(error),
-                // Fewer serial runs let no other run pass.
+                // Omitting a serial run is safe: it can only make the comparison stricter.
                 Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {}
             }
         }
@@ -134,7 +152,9 @@ impl GlobalState {
         })
     }
 
-    /// Lets a later search ask again for the serial runs that a limit on program runs has prevented.
+    /// Forgets the requests for serial runs with clock jumps that could not be fulfilled, because
+    /// an external program had reached the limit on its starts. A later search can then request
+    /// them again.
     pub(crate) fn forget_refused_jumps(&mut self) {
         if let Some(race) = &mut self.race {
             let jumps = &mut race.serial_results.jumps;

@@ -1,6 +1,9 @@
-//! Implements the guarantee `no race`: every run must end like one in which the processes run one
-//! after another. `rowlock_oracle` judges the runs, `serial` and `jumps` produce the serial ones, and
-//! `state::outcome` records the facts of a run.
+//! Implements the built-in check `no race`: every run must end like some *serial run*, in which the
+//! processes run one after another.
+//!
+//! The modules `serial` and `jumps` produce the serial runs. `rowlock_oracle` builds an *oracle*
+//! from their outcomes, and compares each concurrent run with it. `state::outcome` records the
+//! facts of a run that are compared.
 
 mod jumps;
 mod outcomes;
@@ -43,7 +46,8 @@ impl Explorer {
 }
 
 impl GlobalState {
-    /// Starts the processes. A program that fails before its first request does so in every order.
+    /// Starts the processes. If an external program fails before its first request, it would fail
+    /// in every order, so that is returned as an error in the setup instead of a violation.
     pub(crate) fn start_checking_setup(&mut self, specs: &[ProcessSpec]) -> Result<(), PathAbort> {
         let started = self.start();
         if let Err(PathAbort::Violation { property, .. }) = &started
@@ -55,7 +59,9 @@ impl GlobalState {
         started
     }
 
-    /// Runs the processes one after another from the current state, which must be the initial one.
+    /// Runs the processes one after another in every order, and stores the outcomes as those that
+    /// `no race` accepts. If that is not possible, it stores the reason. The current state must be
+    /// the initial one.
     pub(crate) fn learn_serial_runs(&mut self) -> Result<(), PathAbort> {
         if self.race.is_none() {
             return Ok(());
@@ -79,7 +85,8 @@ impl GlobalState {
             return Err(error.into());
         }
         race.serial_results.looping.clone_from(&found.looping);
-        // A history that was cut off may be the one with the outcome in question.
+        // If a run of a program was abandoned, a correct outcome may be missing, so no comparison
+        // is made.
         let mut programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
         let cutoff = programs.find_map(|program| program.cutoff());
         match (found.into_complete(), cutoff) {
@@ -93,8 +100,10 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Repeats `steps`, which are those of the first complete run, with other generated keys and random
-    /// values, and creates the oracle.
+    /// Creates the *oracle*, the set of correct outcomes with which concurrent runs are compared,
+    /// from the serial `runs`. `steps` are those of the first complete serial run. They are
+    /// repeated with other generated keys and random values, to find out which values may vary
+    /// between correct runs.
     fn learn_oracle(&mut self, runs: Vec<SerialRun>, steps: &[Step]) -> Result<(), PathAbort> {
         let perturbed = serial::repeat_with_key_gaps(self, steps)?;
         let redrawn = serial::repeat_with_other_draws(self, steps)?;
@@ -105,12 +114,14 @@ impl GlobalState {
         results.turns = runs.iter().map(|run| run.order.len()).max().unwrap_or(0);
         let complete = runs.into_iter().filter(|serial| serial.is_complete);
         results.complete_runs = complete.map(|serial| serial.run).collect();
-        // A tally depends on the columns that the oracle watches.
+        // The cached summaries of what each process has read depend on which columns the oracle
+        // watches, so they are now out of date.
         race.successors.clear();
         Ok(())
     }
 
-    /// Repeats the serial runs if they have used other plans, which may choose other rows.
+    /// Repeats the serial runs if they were made with other query plans than `plans`. Another plan
+    /// can make a statement choose other rows, and so changes which outcomes are correct.
     pub(crate) fn update_serial_runs(&mut self, plans: &[PlanChoice]) {
         let used = self
             .race
@@ -129,7 +140,9 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether the failure of a process is its answer, which is judged when the run ends.
+    /// Returns whether the failure of a process is treated as its result, like an exit status or an
+    /// HTTP response. Such a failure is no violation by itself. At the end of the run, `no race`
+    /// compares it with the results of the serial runs.
     pub(super) fn is_answer(&self, process: usize) -> bool {
         let answers = self.node(process).answers();
         let Some(race) = self.race.as_ref().filter(|_| !answers.is_empty()) else {
@@ -140,24 +153,29 @@ impl GlobalState {
             || answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
     }
 
-    /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
+    /// Returns the tables and events in which the current run differs from the closest serial run,
+    /// or `None` if [`check_race`](Self::check_race) would find no difference.
     pub(crate) fn race_differences(&mut self) -> Option<Differences> {
         Some(self.judge_current_run().ok()??.differences)
     }
 
-    /// Returns the current outcome beside the closest serial one, if the run has ended and is wrong.
+    /// Returns the outcome of the current run together with that of the most similar serial run,
+    /// for a report. Returns `None` unless the run has ended and `no race` rejects it.
     pub(crate) fn race_contrast(&mut self) -> Option<Contrast> {
         self.is_complete().then_some(())?;
         Some(self.judge_current_run().ok()??.contrast)
     }
 
-    /// Returns the process with an unhandled error for which [`check_race`](Self::check_race) fails.
+    /// Returns the process with an unhandled error for which [`check_race`](Self::check_race)
+    /// fails.
     pub(crate) fn judged_failure(&mut self) -> Option<usize> {
         self.is_complete().then_some(())?;
         self.judge_current_run().ok()??.failed
     }
 
-    /// Judges a state in which all processes have ended.
+    /// Checks `no race` in a state in which all processes have ended. It fails if the outcome
+    /// matches no run in which the processes run one after another, unless that finding is
+    /// tolerated or is not the one being looked for.
     pub(crate) fn check_race(&mut self) -> Result<(), PathAbort> {
         let Some(judgment) = self.judge_current_run()? else {
             return Ok(());
@@ -179,7 +197,8 @@ impl GlobalState {
         if let (FindingKind::Failed | FindingKind::Error, Some(process)) = (finding.kind, failed) {
             property = Property::Failed;
             let trie = self.config.actors[process].trie;
-            // The label tells the instance, so it replaces the name of the group.
+            // The description starts with the name of the process, such as `worker`. Replace that
+            // with the name of the instance that failed, such as `worker-2`.
             let group = format!("{}: ", self.race().specs[trie].name);
             let rest = detail.strip_prefix(&group).unwrap_or(&detail);
             detail = format!("{}: {rest}", self.config.actors[process].name);
@@ -191,8 +210,9 @@ impl GlobalState {
         })
     }
 
-    /// Returns what is wrong with the run that has ended in the current state. Returns `None` if it
-    /// holds, or cannot be judged yet.
+    /// Compares the run that has ended in the current state with the serial runs, and returns how
+    /// it differs. Returns `None` if the run is correct, or if the serial runs that it needs are
+    /// not available.
     fn judge_current_run(&mut self) -> Result<Option<Judgment>, PathAbort> {
         let race = self.race.as_ref();
         let Some(oracle) = race.and_then(|race| race.serial_results.oracle.as_ref()) else {
@@ -217,8 +237,10 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
-    /// Returns the result if the processes never exit and only the default guarantees are checked.
-    /// A search could then take long, and would not find a race.
+    /// Returns the verdict `vacuous` if a search would be pointless: the external programs do not
+    /// exit even when they run one after another, and only the default checks are enabled. There is
+    /// then no outcome to compare, so a search could take long but would never find a race.
+    /// Otherwise returns `None`.
     pub(crate) fn without_search(&self) -> Option<Exploration> {
         let reason = self
             .global
@@ -237,7 +259,9 @@ impl ActiveExploration {
             .then(|| self.exploration(Verdict::Vacuous(reason), self.counts()))
     }
 
-    /// Fails if a program that has failed in the search also does so in every serial order.
+    /// Called after a program has failed in the search. Returns a setup error if it also fails in
+    /// every order in which the processes run one after another, since concurrency is then not the
+    /// cause. With `no race`, this has been checked before the search.
     pub(crate) fn check_setup(&mut self) -> Result<(), ExploreError> {
         if self.global.race.is_some() {
             return Ok(());
@@ -249,7 +273,9 @@ impl ActiveExploration {
         error.map_or(Ok(()), Err)
     }
 
-    /// Returns why the check cannot pass although it has found no race, if there is a reason.
+    /// Returns the reason why `no race` is inconclusive although it has found no race, if there is
+    /// one. That is so if some of the serial runs, with which the other runs are compared, could
+    /// not be made.
     pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
         let results = &self.global.race.as_ref()?.serial_results;
         results.shortfall.clone().or_else(|| {
@@ -261,7 +287,8 @@ impl ActiveExploration {
         })
     }
 
-    /// Returns the remarks of the check on a verdict.
+    /// Returns the notes that the check `no race` adds to a verdict, such as the values that it
+    /// could not compare.
     pub(crate) fn race_notes(&self, verdict: &Verdict) -> Vec<Note> {
         let Some(race) = &self.global.race else {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! Collects the serial outcomes of the processes, for a comparison with those of another version.
+//! Collects the outcomes of running the processes one after another, without a search. They are
+//! used to compare two versions of the code, for example with and without a fix.
 
 use rowlock_engine::limits;
 use rowlock_model::inconclusive::VacuousReason;

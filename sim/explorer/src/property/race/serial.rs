@@ -1,11 +1,13 @@
 //! Runs the processes one after another, in every order and with every choice that they make.
 //!
-//! A *turn* belongs to one process, or to one request of an HTTP server. Its sleeps end as soon as it
-//! has nothing else to do. If it has concurrent tasks, the one whose connection got the last reply
-//! continues, so that the tasks also run one after another.
+//! A *turn* is the uninterrupted work of one process, or of one request to an HTTP server. During a
+//! turn, a sleep ends as soon as the process has nothing else to do. If the process has concurrent
+//! tasks, the task whose connection got the last reply continues, so that the tasks also run one
+//! after another.
 //!
-//! A pooler always assigns its first free server connection, so a process keeps the state of its session.
-//! An outcome that needs another assignment is then a finding, instead of counting as correct.
+//! In these runs, a pooler always assigns its first free server connection, so a process keeps the
+//! state of its session. An outcome that occurs only with another assignment is therefore reported,
+//! instead of counting as correct.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,27 +27,36 @@ use crate::state::learned::Fact;
 use crate::state::outcome::serial_results::Step;
 use crate::state::trie::Action;
 
-/// The number of steps after which a turn counts as endless, for a program and for other code. A
-/// program has limits of its own, which are lower.
+/// The number of steps after which a process that runs alone is assumed never to end. The first
+/// value is for external programs, and the second for all other processes. The first is high
+/// because external programs have limits of their own, which take effect earlier.
 const STEPS_MAX: (usize, usize) = (100_000, 2_000);
 
-/// The number of states at which the runs may end a turn or branch.
+/// The maximum number of distinct states in which the serial runs switch to the next process or
+/// have several ways to continue. Beyond it, the serial runs are considered too many to compare
+/// with.
 const STATES_MAX: usize = 10_000;
 
-/// The number of branches on one path, which bounds the recursion.
+/// The maximum number of nested decisions in one serial run, such as which process runs next. It
+/// bounds the depth of the recursion.
 const BRANCHES_MAX: usize = 200;
 
-/// The time by which the perturbed run starts later, in microseconds.
+/// How much later the clock starts when a serial run is repeated with other generated keys, in
+/// microseconds. The timestamps that differ between the two runs are thereby known to come from the
+/// clock.
 const PERTURBED_DELAY_MICROS: i64 = 1_000;
 
-/// How often a run is repeated with other random values. A random boolean is the same in all of them
-/// once in 65,536 cases.
+/// How often a serial run is repeated with other random values, to find out which stored values are
+/// random. A random boolean goes unnoticed only if it is the same in all repetitions, which has a
+/// probability of 1 in 65,536.
 const REDRAWS: u64 = 16;
 
-/// The number of draws by which the random values of those repetitions are apart.
+/// How many values of the server's random generator are skipped from one repetition of a serial run
+/// to the next, so that each repetition gets different ones.
 const REDRAW_DISTANCE: u64 = 4_099;
 
-/// What a process has experienced in a turn.
+/// The record of one uninterrupted part of a serial run, in which a single process or HTTP request
+/// runs to its end. Its output and its last error are kept in order to report a failure.
 #[derive(Clone, Debug, Default)]
 struct Turn {
     process: usize,
@@ -58,10 +69,11 @@ struct Turn {
     error: Option<DbError>,
 }
 
-/// A jump of the clock in each serial run.
+/// A clock advance that is inserted into every serial run, between the work of one process or
+/// request and that of the next.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Jump {
-    /// The number of turns that precede it.
+    /// The number of processes or HTTP requests that run before the jump.
     pub(super) turn: usize,
     pub(super) micros: i64,
 }
@@ -76,13 +88,16 @@ pub(super) struct SerialRuns {
     /// The steps of the first complete run.
     first: Option<Vec<Step>>,
     visited: FxHashSet<(u128, Vec<Arc<str>>, Option<usize>)>,
-    /// For each process specification, the first turn that has failed, with its answer.
+    /// For each process specification, the first time that one of its instances failed in a serial
+    /// run, with the text of its result, such as an exit status or a response.
     failures: BTreeMap<usize, (Turn, String)>,
-    /// A process whose turn did not end.
+    /// The name of the first process that did not finish when it ran alone. It may have been
+    /// waiting for a process that comes later in the order.
     endless: Option<Arc<str>>,
-    /// A process that kept taking steps in the last turn of an order, where it cannot be waiting for another.
+    /// The name of a process that kept taking steps although all other processes had finished. It
+    /// cannot have been waiting for one of them, so it is probably in an endless loop.
     pub(super) looping: Option<Arc<str>>,
-    /// Why some runs are missing.
+    /// The reason why some serial runs could not be made, if there is one.
     gap: Option<String>,
 }
 
@@ -122,7 +137,9 @@ impl SerialRuns {
         self.runs
     }
 
-    /// Returns the runs with the steps of the first complete one, unless some are missing.
+    /// Returns the serial runs, and the steps of the first one in which all processes have
+    /// finished. If some runs could not be made, or none has finished, returns the reason why there
+    /// is nothing to compare with.
     pub(super) fn into_complete(self) -> Result<(Vec<SerialRun>, Vec<Step>), VacuousReason> {
         match (self.gap, self.first) {
             (Some(gap), _) => Err(VacuousReason::NotExercised(gap)),
@@ -134,7 +151,10 @@ impl SerialRuns {
         }
     }
 
-    /// Returns whether the runs have not been in this state before, and may continue from it.
+    /// Marks the current state as visited, and returns whether the serial runs should continue from
+    /// it. They should not if it was visited before, or if their collection has been abandoned, as
+    /// happens here when a limit is reached. `turn` is the process that is in the middle of its
+    /// work, if any.
     fn is_new(&mut self, global: &mut GlobalState, turn: Option<usize>) -> bool {
         if self.visited.len() >= STATES_MAX || self.branches >= BRANCHES_MAX {
             let reason = "the processes can run one after another in too many ways to compare";
@@ -168,7 +188,8 @@ impl SerialRuns {
             global.db.set_now_micros(now + jump.micros);
         }
         for (at, process) in waiting.iter().enumerate() {
-            // The turns of the earlier instances have shown whether instances differ.
+            // Of several identical instances, only the first needs to be tried. By now it has run,
+            // so it is known whether instances can differ by their names or session IDs.
             let differ =
                 global.learned.knows(Fact::NameObserved) || global.db.exposes_session_ids();
             let role = |p: &usize| (global.config.actors[*p].trie, global.state.processes[*p]);
@@ -184,7 +205,8 @@ impl SerialRuns {
         Ok(())
     }
 
-    /// Follows a turn, which starts with `first` if that is given, and undoes it.
+    /// Lets the process of `turn` continue, starting with the choice `first` if that is given, and
+    /// collects all serial runs that follow from there. The state is restored afterward.
     fn branch(
         &mut self,
         global: &mut GlobalState,
@@ -199,7 +221,8 @@ impl SerialRuns {
         global.undo_to(mark);
         self.path.truncate(length);
         match result {
-            // The search reports it.
+            // The search finds and reports the same violation, so only the reason for the missing
+            // runs is recorded here.
             Err(PathAbort::Violation { property, .. }) => {
                 let reason = format!("`{property}` is violated when the processes run in turn");
                 self.gap.get_or_insert(reason);
@@ -259,7 +282,8 @@ impl SerialRuns {
                 }
             }
         }
-        // It waits for a process that comes later in this order, or never exits.
+        // The process has not finished. Either it waits for a process that comes later in this
+        // order, or it never exits.
         let name = &global.config.actors[process].name;
         self.endless.get_or_insert_with(|| Arc::clone(name));
         let processes = global.state.processes.iter();
@@ -313,7 +337,8 @@ impl SerialRuns {
         result
     }
 
-    /// Records a turn that has ended, if its process has failed.
+    /// Called when a process or a request has run to its end. If it has failed, records the
+    /// failure, unless one is already recorded for the same process specification.
     fn note_failure(&mut self, global: &GlobalState, turn: &Turn) {
         let answers = global.tally(turn.process).answers;
         if let Some(answer) = answers.iter().find(|answer| answer.is_failure()) {
@@ -328,7 +353,8 @@ impl SerialRuns {
         }
     }
 
-    /// Returns the error for a program that fails in every order.
+    /// Returns a setup error if some program fails in every order in which the processes run one
+    /// after another. Such a failure is not caused by concurrency.
     pub(super) fn setup_error(&self, specs: &[ProcessSpec]) -> Option<ExploreError> {
         if self.gap.is_some() {
             return None;
@@ -341,7 +367,8 @@ impl SerialRuns {
     }
 }
 
-/// Returns the error for the last process that has started, if it is a program that has exited.
+/// Returns the setup error that describes why the most recently started process has failed before
+/// its first request. Returns `None` unless that process is an external program that has exited.
 pub(super) fn failure_at_start(
     global: &GlobalState,
     specs: &[ProcessSpec],
@@ -399,7 +426,8 @@ fn arrival(global: &GlobalState, choice: Choice) -> Option<Arc<str>> {
     }
 }
 
-/// Returns whether a choice sends a statement on a connection, or only closes one.
+/// Returns whether a choice sends a statement on the connection with the index `session`. It is
+/// also true for a choice in which the server detects that any connection was closed.
 fn is_on(global: &GlobalState, choice: Choice, session: Option<u8>) -> bool {
     match action(global, choice) {
         Some((process, Action::Run(local, _))) => {
@@ -409,8 +437,10 @@ fn is_on(global: &GlobalState, choice: Choice, session: Option<u8>) -> bool {
     }
 }
 
-/// Repeats the steps of a run a little later and with gaps between generated keys. Returns `None` if
-/// the processes then behave differently.
+/// Repeats the steps of a serial run with a slightly later clock and with gaps between the
+/// generated keys, and returns its outcome. The values that differ from the original outcome are
+/// generated, and so cannot be compared exactly. Returns `None` if the processes do not take the
+/// same steps.
 pub(super) fn repeat_with_key_gaps(
     global: &mut GlobalState,
     steps: &[Step],
@@ -425,14 +455,18 @@ pub(super) fn repeat_with_key_gaps(
     result
 }
 
-/// Repeats the steps of a run with other random values of the server, if it has drawn any. Omits the
-/// repetitions in which the processes behave differently.
+/// Repeats the steps of a serial run several times while the server generates other random values,
+/// and returns the outcomes. They show which stored values are random. The result is empty if the
+/// server has generated none, and omits the repetitions in which the processes do not take the same
+/// steps.
 pub(super) fn repeat_with_other_draws(
     global: &mut GlobalState,
     steps: &[Step],
 ) -> Result<Vec<Run>, PathAbort> {
     let usage = global.db.random_usage();
-    // A program runs again for each new reply, and a whole UUID is recognized without that.
+    // An external program must be started again for each new reply, which is expensive. For
+    // programs, UUIDs alone are therefore no reason to repeat the run, since a complete UUID is
+    // recognized as random anyway.
     let has_draws = if global.config.has_programs {
         usage.has_drawn_number()
     } else {

@@ -1,9 +1,11 @@
-//! Chooses the act of a stale read.
+//! Chooses the *act* of a stale read, which is the statement that relied on its outdated result.
+//! For example, a request checks that a name is free, and the act is its insert of that name.
 //!
-//! The act is a write that the process would not have made, or would have made with other values, had the
-//! read been fresh. The run in which it pauses just before the read shows which ones those are. Among them,
-//! the act is the one that is most like the write which made the read stale, since that is what the read
-//! was there to guard. Among equals, it is the first.
+//! The act is a write that the process would not have made, or would have made with other values,
+//! if the read had been up to date. The run in which the process pauses just before the read shows
+//! which writes those are. Among them, the one that is most similar to the write that the read
+//! missed is chosen, because the read presumably exists to guard that kind of write. Of equally
+//! similar ones, the first is chosen.
 
 use std::cmp::Reverse;
 
@@ -17,23 +19,29 @@ use super::accesses::Write;
 use super::blame::StaleRead;
 use super::{process, start_of};
 
-/// The likeness of a statement to the write that a read has missed. Earlier fields weigh more.
+/// How similar a statement is to the write that a stale read has missed. The most similar statement
+/// is assumed to have relied on the read. Values are compared field by field, so earlier fields
+/// take precedence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Likeness {
     has_same_row: bool,
-    /// The same code sends both.
+    /// Whether the statement and the missed write come from the same code: they have the same SQL
+    /// apart from values, and the same call stack.
     has_same_origin: bool,
     has_same_table: bool,
-    /// It writes any table of the read.
+    /// Whether the statement writes to the table of the missed write, or to any other table that
+    /// the stale read names.
     has_read_table: bool,
 }
 
 impl StaleRead<'_> {
-    /// Returns the step that has relied on the read, and how the two are related. That step is the read
-    /// itself if the process has sent nothing of note after it.
+    /// Returns the step that relied on the stale read, and how the two are related. That is usually
+    /// a later write of the same process or a statement that failed. It is the read itself if the
+    /// process has sent no relevant statement after it.
     pub(super) fn act(&self) -> (BlameKind, usize) {
         let guarded = self.guarded_write();
-        // A process that goes on to repeat the missed write has handled any earlier error.
+        // If the process later sends the same write as the one that it missed, it has handled any
+        // error before that, so the failed statement is not blamed.
         let is_handled = |failure: usize| {
             guarded.is_some_and(|step| step > failure && self.likeness(step).has_same_origin)
         };
@@ -52,20 +60,26 @@ impl StaleRead<'_> {
         (BlameKind::StaleRead, write.unwrap_or(self.read))
     }
 
-    /// Returns the steps of the reader that can be its act.
+    /// Returns the steps that may have relied on the stale read: the later steps of the same
+    /// process, except those that use Rowlock's cache table.
     fn later_steps(&self) -> impl DoubleEndedIterator<Item = usize> {
         let later = self.read + 1..self.log.events.len();
         later.filter(|step| self.is_own(*step) && !self.log.uses_cache(*step))
     }
 
-    /// Returns the step that the rule of this module chooses, unless nothing links any to the read or to
-    /// the violation.
+    /// Returns the later step of the reader that most likely relied on the stale read.
+    ///
+    /// It prefers a step that would not have happened with an up-to-date read or that stores a
+    /// wrong value, then the one most similar to the missed write, then a write, and then the
+    /// earliest. Saving a web framework's session ranks last. Returns `None` if no step has any
+    /// connection to the read or to the violation.
     fn guarded_write(&self) -> Option<usize> {
         let log = self.log;
         let effects = self.effects;
         let failed_lookup = self.failed_lookup();
         let surplus = self.surplus_writes();
-        // A framework saves the session after every view that changes it, so the view's own write tells more.
+        // A web framework saves the session after every view that changes it, so a write in the
+        // view's own code is more informative.
         let is_session = reads_session(&self.change.table, log.events[self.read].outcome.as_ref());
         let rank = |step: usize| {
             let saves_session = is_session && log.writes_to(step, &self.change.table);
@@ -79,7 +93,8 @@ impl StaleRead<'_> {
             };
             let is_alike = likeness != Likeness::default();
             let is_surplus = match &surplus {
-                // If only an answer is wrong, the other writes are those of a session or a cache.
+                // If only a response is wrong, an extra write that is unlike the missed one is
+                // assumed to belong to a web session or a cache.
                 Some(surplus) => surplus.contains(&step) && (is_alike || !effects.steps.is_empty()),
                 None => is_alike,
             };
@@ -99,12 +114,15 @@ impl StaleRead<'_> {
         Some(step)
     }
 
-    /// Returns the writes that the process does not send if the read is fresh, if that is known. Values are
-    /// not compared, since many are generated.
+    /// Returns the later writes that the process sends only because its read was stale. They are
+    /// found by comparing its statements with those of a run in which the read is up to date.
+    /// Values are ignored in that comparison, since many are generated. Returns `None` if there is
+    /// no such run.
     fn surplus_writes(&self) -> Option<Vec<usize>> {
         let log = self.log;
         let window_start = self.effects.evidence.window_start.as_ref()?;
-        // The read of another process, or of an enclosing window, is stale in that run too.
+        // The other run postpones only the step at which the race begins. A read of another
+        // process, or an earlier read, can be stale in that run too.
         let is_covered = self.is_own(window_start.step) && window_start.step <= self.read;
         let if_fresh = window_start.if_fresh.as_ref().filter(|_| is_covered)?;
         let mut unmatched = Vec::from_iter(if_fresh.iter().map(|sql| shape(sql, log.dialect())));
@@ -124,7 +142,8 @@ impl StaleRead<'_> {
         Some(self.later_steps().filter(is_surplus).collect())
     }
 
-    /// Returns whether a step undoes a change, or writes a row that the violation is about.
+    /// Returns whether a step overwrites the change of another process, or makes one of the writes
+    /// that the violated property has examined.
     fn stores_wrong_value(&self, step: usize) -> bool {
         let undoes = |fact: &Fact| {
             matches!(fact, Fact::Overwrote { change, lost, .. }
@@ -150,8 +169,8 @@ impl StaleRead<'_> {
         }
     }
 
-    /// Returns whether two steps send statements of one shape through the same calls, as far as those are
-    /// known.
+    /// Returns whether two steps come from the same code: their SQL is equal apart from values, and
+    /// so are their call stacks, as far as those are known.
     fn have_same_origin(&self, first: usize, second: usize) -> bool {
         let log = self.log;
         let origin = |step: usize| {
@@ -168,8 +187,10 @@ impl StaleRead<'_> {
         origin(first) == origin(second)
     }
 
-    /// Returns the last lookup in the changed table if the process has failed without an error of the
-    /// server, as a program does when a second lookup no longer finds its row.
+    /// If the reader has ended with an unhandled error, returns its last query on the table of the
+    /// missed change after the stale read. A program can fail without any error from the server,
+    /// for example when a second lookup no longer finds its row, and that lookup is then the
+    /// statement to blame.
     fn failed_lookup(&self) -> Option<usize> {
         let log = self.log;
         let failed = self.effects.evidence.failed.as_deref();
@@ -178,7 +199,9 @@ impl StaleRead<'_> {
         self.later_steps().rfind(is_lookup).filter(|_| has_failed)
     }
 
-    /// Returns whether the other process has made the same check before its write.
+    /// Returns whether the process that made the missed write had first run the same query as the
+    /// stale read, from the same code. Both processes have then passed the same check. This applies
+    /// only to a violation of `no race` in which the read came before the write.
     fn has_rival_passed_check(&self) -> bool {
         let events = self.log.events;
         let is_rivals = |step: &usize| events[*step].actor == events[self.change.step].actor;
@@ -188,7 +211,9 @@ impl StaleRead<'_> {
             && earlier.any(|step| self.have_same_origin(step, self.read))
     }
 
-    /// Returns whether a query has seen a write that another process has made since the read.
+    /// Returns whether `step` is a query that saw a write of another process, made no earlier than
+    /// the stale read or the missed write. The process has then combined results from before and
+    /// after that write.
     fn sees_rival(&self, step: usize) -> bool {
         let log = self.log;
         let is_news = |write: &&Write<'_>| {

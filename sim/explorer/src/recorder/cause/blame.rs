@@ -1,7 +1,8 @@
-//! Turns the facts of a cause into checks and acts.
+//! Derives the statements to blame from the facts of a cause. They come in pairs: the *check* is a
+//! read whose result went stale, and the *act* is the statement that relied on that result.
 //!
-//! The check is the read that the facts name, so the explanation and the source lines of a finding
-//! cannot disagree.
+//! The check is taken from the same facts as the explanation in the report, so the explanation and
+//! the reported source lines cannot disagree.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,7 +15,9 @@ use rowlock_model::sql_text::{Statement, fold, is_named};
 use super::accesses::{Accesses, Write};
 use super::{Effects, process, start_of};
 
-/// Returns the checks and acts of a cause, the one whose act came last first.
+/// Returns the pairs of statements to blame for a cause. Each has a *check*, whose result went
+/// stale, and an *act*, which relied on it. In a deadlock, they are the statements that took one
+/// lock and waited for the next. The pair with the latest act comes first.
 pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -> Vec<Blame> {
     let stale = cause.facts.iter().filter_map(|fact| {
         let (read, change, is_made) = match fact {
@@ -47,8 +50,12 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
     without_cache(all, log)
 }
 
-/// Removes the checks that read the [cache](Accesses::uses_cache). An act that has no other check is
-/// appended alone: the act also takes the place of the check, but without a table.
+/// Removes the pairs whose stale read is on the [table that replaces the application's
+/// cache](Accesses::uses_cache), because that statement is not in the user's code.
+///
+/// If the write that relied on such a read is the user's own, and is in no remaining pair, the
+/// first such write is kept in a pair of its own. It is used as both the check and the act, and the
+/// check has no table.
 fn without_cache(all: Vec<Blame>, log: &Accesses<'_>) -> Vec<Blame> {
     let reads_cache = |blame: &Blame| log.uses_cache(blame.check.event);
     let (cached, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(reads_cache);
@@ -65,17 +72,17 @@ fn without_cache(all: Vec<Blame>, log: &Accesses<'_>) -> Vec<Blame> {
     others
 }
 
-/// Returns whether two processes have written the same row, and the process of `blame` did so first.
-/// Its check was then still true when it acted, so only the other process is to blame.
+/// Returns whether two processes have written the same row, and the process of `blame` did so
+/// first. Its check was then still true when it acted, so only the other process is to blame.
 ///
 /// `missed` holds every change that some check of the violation has missed. The function tests that
-/// the change which this check missed came after its act, and that `missed` has an earlier change to
-/// the same row.
+/// the change which this check missed came after its act, and that `missed` has an earlier change
+/// to the same row.
 ///
 /// `Search::has_written_first` in `races` asks a similar question while the cause is still being
 /// chosen, and accepts any write of the reader to the row. This function runs afterward and is
-/// stricter: the earlier write counts only if a check has missed it too. It identifies the row by its
-/// primary key, so it returns false for a table without one.
+/// stricter: the earlier write counts only if a check has missed it too. It identifies the row by
+/// its primary key, so it returns false for a table without one.
 fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
     let own = blame.interference.as_ref();
     let own = own.filter(|change| change.step > blame.act.event && !change.key.is_empty());
@@ -85,8 +92,12 @@ fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
     })
 }
 
-/// Returns whether `other` is only what the other process has done on its way through the same code.
-/// In a write skew, each side has a check of its own all the same.
+/// Returns whether the pair `other` is a duplicate of `first`, because it only shows the second
+/// process going through the same code. That is assumed if the session of `first` also sends the
+/// SQL of the stale read in `other`.
+///
+/// Both pairs are kept for a deadlock, and for a write skew in which they have the same read, since
+/// each process then contributes a pair of its own.
 fn is_mirror(first: &Blame, other: &Blame, cause: &Cause, log: &Accesses<'_>) -> bool {
     let sql = |step: usize| log.statement(step).map(|statement| &statement.sql);
     let is_skew = cause.pattern == Some(Pattern::WriteSkew)
@@ -98,7 +109,8 @@ fn is_mirror(first: &Blame, other: &Blame, cause: &Cause, log: &Accesses<'_>) ->
     other.kind != BlameKind::Deadlock && !is_skew && (0..log.events.len()).any(is_shared)
 }
 
-/// Describes the statement of a step. Without a `table`, it is about the first one that it names.
+/// Describes the statement of a step as one to blame. If `table` is `None`, its table is the first
+/// one that the statement writes, or else the first one that it names.
 pub(super) fn blamed(log: &Accesses<'_>, step: usize, table: Option<&String>) -> BlamedStatement {
     let named = || {
         let written = log.parsed(step).flat_map(|statement| statement.writes());
@@ -112,8 +124,9 @@ pub(super) fn blamed(log: &Accesses<'_>, step: usize, table: Option<&String>) ->
     BlamedStatement::new(start_of(log.events, step), table.cloned().or_else(named))
 }
 
-/// Returns, for each session that waits while another waits for it, the steps in which it took its lock
-/// and asked for the next.
+/// Returns the statements to blame for a deadlock or a chain of lock waits. For each session that
+/// both waits and blocks another one, the pair consists of the step that took the blocking lock and
+/// the step that waits.
 fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
     let waits = cause.facts.iter().filter_map(|fact| match *fact {
         Fact::Waits {
@@ -135,7 +148,8 @@ fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
             .clone()
             .find(|(_, _, blocker, _)| *blocker == session)?;
         let taken = held.map(|(taken, _)| taken);
-        // The request of a session can be in the way without any lock.
+        // In a lock queue, a session blocks others merely by waiting ahead of them, so its request
+        // is blamed.
         let taken = taken.or(is_queue.then_some(step));
         let taken = taken.or_else(|| locking_write(log, step, blocked))?;
         Some(Blame {
@@ -148,9 +162,12 @@ fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
     sides.collect()
 }
 
-/// Returns the write that has taken an unknown lock, such as that of a duplicate key, in the transaction
-/// that waits in `step`. It is the first to the table of the statement that it has `blocked`, or else the
-/// only one.
+/// Guesses which write took a lock that the server does not list, such as the lock on a newly
+/// inserted unique key. The holder is the transaction that waits in `step`, and `blocked` is the
+/// step that waits for that lock.
+///
+/// Returns the transaction's first write to the table of the blocked statement. If there is none,
+/// returns its only write, or `None` if it has none or several.
 fn locking_write(log: &Accesses<'_>, step: usize, blocked: usize) -> Option<usize> {
     let is_own = |at: &usize| log.events[*at].actor == log.events[step].actor;
     let earlier = (0..start_of(log.events, step)).rev().filter(is_own);
@@ -162,7 +179,8 @@ fn locking_write(log: &Accesses<'_>, step: usize, blocked: usize) -> Option<usiz
     writes.iter().rfind(is_contested).or(only).copied()
 }
 
-/// A read that has missed a change.
+/// A read that did not see a change by another process, with the context that is needed to find the
+/// statements to blame.
 pub(super) struct StaleRead<'a> {
     pub(super) read: usize,
     pub(super) change: &'a Change,
@@ -172,8 +190,9 @@ pub(super) struct StaleRead<'a> {
 }
 
 impl StaleRead<'_> {
-    /// Returns whether the reader takes a step. The requests that one server handles at the same time
-    /// differ only in their sessions.
+    /// Returns whether `step` belongs to whoever made the stale read. Normally, that is any session
+    /// of the same process. If the missed write is in that process too, as when one server handles
+    /// two requests at once, it must be the same session.
     pub(super) fn is_own(&self, step: usize) -> bool {
         let [reader, writer, event] =
             [self.read, self.change.step, step].map(|at| &self.log.events[at]);
@@ -190,12 +209,18 @@ impl StaleRead<'_> {
         writes.find(|write| self.log.change(write).as_ref() == Some(self.change))
     }
 
-    /// Returns the first of the lookups that have missed the change and search by the same columns.
-    /// Code that has found a row relies on it from then on, whereas a lookup that has found none counts
-    /// only if it [leads to the read](Self::leads_to_read).
+    /// Returns the step to report as the stale check. This is the stale read itself, unless the
+    /// missed change is an insert or a delete that earlier queries of the reader also missed. It is
+    /// then the first of those queries that searches by the same columns, after the reader's last
+    /// write to the table.
+    ///
+    /// For a missed delete, any such query counts, because code that has found a row relies on it
+    /// from then on. For a missed insert, a query counts only if it [leads to the
+    /// read](Self::leads_to_read).
     fn check(&self) -> usize {
         let log = self.log;
-        // The values of a row are taken from one particular read, and not from that of a middleware.
+        // For a missed update, the stale values come from this particular read, and not from an
+        // earlier one such as that of a middleware.
         let is_lookup = self.change.kind != ChangeKind::Update && log.is_query(self.read);
         let Some(missed) = self.missed().filter(|_| is_lookup) else {
             return self.read;
@@ -217,10 +242,14 @@ impl StaleRead<'_> {
             .unwrap_or(self.read)
     }
 
-    /// Returns whether the function that has sent an earlier lookup is still running at the read, which is
-    /// assumed without stacks. One that has returned may have had any purpose, whereas the read is known to
-    /// stop the process if it sees the change. That does not hold for a read which no function spells out:
-    /// there, a framework repeats the application's own test.
+    /// Returns whether the earlier query `lookup` belongs to the same check as the stale read. It
+    /// does if the function that sent it is still on the call stack at the read, which is assumed
+    /// if the stacks are unknown.
+    ///
+    /// If that function has returned, its query may have had any purpose, whereas the read is known
+    /// to stop the process if it sees the change. The exception is a read whose table is not
+    /// mentioned by any function on its stack. A framework has then sent it to repeat the
+    /// application's own test, so the earlier query is the better one to report.
     fn leads_to_read(&self, lookup: usize) -> bool {
         let stacks = &self.effects.evidence.stacks;
         let stack = |step: usize| stacks.get(&start_of(self.log.events, step));

@@ -10,11 +10,12 @@ use rowlock_model::schedule::{Choice, Event, Loss};
 use super::accesses::{Accesses, Target, Write};
 use super::{Derivation, Effects, process};
 
-/// How far a stored time must lie ahead to be a deadline, in microseconds. The clock of a program may
-/// be a little ahead of the server's.
+/// How far in the future a stored timestamp must be to count as a deadline, in microseconds. A
+/// smaller difference may only mean that the program's clock is ahead of the server's.
 const DEADLINE_MIN_MICROS: i64 = 50_000;
 
-/// Returns whether a step ends a process, a task or a connection against its will.
+/// Returns whether a step is an injected failure: a crash, a terminated session, a lost connection
+/// or a canceled task.
 pub(super) fn is_failure(event: &Event) -> bool {
     matches!(
         event.choice,
@@ -22,7 +23,12 @@ pub(super) fn is_failure(event: &Event) -> bool {
     )
 }
 
-/// Returns the explanation of effects that a fault or an expired lease separates, if there is one.
+/// Explains a violation by a fault, if one of these applies to the steps that the property examined
+/// (`effects`), in this order of preference:
+///
+/// * One of them took effect, but its reply was lost.
+/// * A process crashed after one of them had taken lasting effect.
+/// * A lease expired, and the row was then taken over.
 pub(super) fn explain(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<Derivation> {
     let events = log.events;
     let mut found = Derivation::default();
@@ -60,8 +66,10 @@ pub(super) fn explain(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<Deriv
     Some(found)
 }
 
-/// Finds a row that a process took over from its holder because the clock had advanced, before one
-/// of the effects of either. The two can be the same process. Returns the row's table and the fact.
+/// Looks for an expired lease: one process claimed a row, the clock advanced past its deadline, and
+/// a process then took the row over. Both can be the same process. It counts only if one of them
+/// takes a step that the violated property examined, at the takeover or later. Returns the ID of
+/// the row's table and the fact that describes this.
 fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact)> {
     let events = log.events;
     let advances = (0..events.len()).filter(|at| matches!(events[*at].choice, Choice::Advance(_)));
@@ -82,7 +90,8 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
         let passing = between.clone().find(|at| passes_deadline(claim, **at, log));
         let advance =
             passing.or_else(|| between.rfind(|_| matches_only_later(claim, takeover, log)));
-        // A process that takes a row from itself does not explain the effects of another one.
+        // If a process claims its own row again, that explains the violation only if no other
+        // process contributes to it after the first claim.
         let is_takeover = || {
             let mut steps = effects.steps.range(claim.step..);
             holder != taker
@@ -101,8 +110,9 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
 /// Returns whether the holder of a row claims it a second time with the write `next`, as opposed to
 /// finishing its work or renewing its lease.
 ///
-/// A renewal also repeats its statement, but only a claim hides the row from the search that found it.
-/// That search is the write itself, or an earlier query in its transaction.
+/// Both writes must have the same SQL. A renewal repeats its SQL too, so there is a second
+/// condition: after the first write, the row no longer matches the search that found it. That
+/// search is either the write itself or an earlier query in its transaction.
 fn claims_again(claim: &Write<'_>, next: &Write<'_>, log: &Accesses<'_>) -> bool {
     let sql = |step| log.statement(step).map(|statement| &statement.sql);
     let reads = log.reads.iter().filter(|read| {
@@ -120,7 +130,8 @@ fn claims_again(claim: &Write<'_>, next: &Write<'_>, log: &Accesses<'_>) -> bool
         })
 }
 
-/// Returns whether a write stored a future time that has come after the step `advance`.
+/// Returns whether the write `claim` stored a timestamp that was in the future, and that the clock
+/// has reached after the advance in step `advance`.
 fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> bool {
     let period = log.times[claim.step + 1] + DEADLINE_MIN_MICROS..=log.times[advance + 1];
     let stored = claim.changed_columns().into_iter();
@@ -128,8 +139,10 @@ fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> boo
     stored.any(|v| matches!(v, Value::Timestamp(t) | Value::TimestampTz(t) if period.contains(t)))
 }
 
-/// Returns whether the statement that claimed a row excluded the claimed row at that time, but
-/// matched it when another process ran it later. The deadline can then have any form.
+/// Returns whether a claimed row became available again only because time passed. That is so if
+/// `claim` and `takeover` are the same statement, and the claimed row did not match its condition
+/// at the time of the claim, but did at the takeover. This detects an expired lease however its
+/// deadline is stored.
 fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_>) -> bool {
     let matches = |write: &Write<'_>| {
         let results = log.scans(write.step, claim.table);
@@ -139,7 +152,8 @@ fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_
     let Some((first, second)) = log.statement(claim.step).zip(log.statement(takeover.step)) else {
         return false;
     };
-    // With another number, such as a version, the statement asks for something else.
+    // If an integer argument differs, such as a version number, that may be why the row matches,
+    // and not the time.
     let mut args = first.args.iter().zip(&second.args);
     first.sql == second.sql
         && args.all(|(a, b)| a.as_int() == b.as_int())
@@ -147,7 +161,8 @@ fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_
         && matches(takeover) == BTreeSet::from([true])
 }
 
-/// Appends the faults and the advances of the clock that no fact mentions.
+/// Adds a fact for each fault, clock advance and server timeout of the run that `facts` does not
+/// mention yet, so that the explanation lists all of them.
 pub(super) fn add_unmentioned(facts: &mut Vec<Fact>, events: &[Event]) {
     let is_told = |step: usize, fact: &Fact| matches!(fact, Fact::Fault(at) | Fact::Expired { advance: at, .. } if *at == step);
     for (step, event) in events.iter().enumerate() {

@@ -1,7 +1,9 @@
-//! Finds two statements of one process that must not be interrupted, where no check has gone stale.
+//! Finds two statements of one process between which no other process may run, for a race that has
+//! no stale read. For example, a process commits two related writes separately, and another process
+//! sees only the first.
 //!
-//! The evidence is a window that a write opens: the violation occurs if the process pauses once that
-//! write is committed, but not if it pauses just before.
+//! This applies if the race begins at a write: the violation occurs if the process pauses just
+//! after that write is committed, but not if it pauses just before.
 
 use rowlock_model::blame::{Blame, BlameKind};
 use rowlock_model::cause::{Fact, LockFate};
@@ -11,7 +13,9 @@ use super::accesses::{Accesses, Write};
 use super::blame::blamed;
 use super::{Derivation, faults, process};
 
-/// A write, a later statement of its process, and the statement of another process that connects them.
+/// A write (`first`) and a later statement of the same process (`second`), between which another
+/// process ran a conflicting statement (`between`). That statement either read the half-finished
+/// work, or wrote something that `second` then read.
 struct Interruption<'a> {
     first: &'a Write<'a>,
     between: usize,
@@ -22,8 +26,12 @@ struct Interruption<'a> {
     changes_table: bool,
 }
 
-/// Adds an [interrupted](BlameKind::Interrupted) pair to a derivation that has no blame, if the step
-/// `start` commits a write and the reads of the run show one.
+/// Blames a write and a later statement of the same process, because another process ran between
+/// them. See [`BlameKind::Interrupted`]. `start` is the step after which a pause causes the
+/// violation, and it must commit the write.
+///
+/// Nothing is added if `found` already blames statements or has another cause, such as a fault or a
+/// lock wait, or if the reads of the run show no such pair.
 pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
     let is_other_cause = |fact: &Fact| {
         matches!(
@@ -61,7 +69,8 @@ pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
         act: blamed(log, best.second, None),
         interference: best.seen.and_then(|write| log.change(write)),
     };
-    // Without any steps, a report shows all of them.
+    // If the set of relevant steps is empty, a report shows all steps. Adding these three would
+    // hide the others.
     if !found.steps.is_empty() {
         let steps = [blame.check.event, best.between, blame.act.event];
         found.steps.extend(steps);
@@ -87,7 +96,10 @@ fn published<'a>(start: usize, log: &'a Accesses<'a>) -> Vec<&'a Write<'a>> {
         .collect()
 }
 
-/// Finds the first query that reads `first` back, and sees a later write of another process with it.
+/// Finds the first query after step `start` in which the process that wrote `first` reads its own
+/// write back and gets interference: the query sees a write that another process has made in
+/// between, either to the same row, or to another row of the table that it reads together with its
+/// own.
 fn read_back<'a>(
     first: &'a Write<'a>,
     start: usize,
@@ -114,7 +126,9 @@ fn read_back<'a>(
     })
 }
 
-/// Finds the later writes of the process that another one misses, although it sees `first`.
+/// Finds the cases in which another process sees half-finished work. It sees the write `first`,
+/// which was committed in step `start`, but misses a later write of the same process. Returns one
+/// entry for each such later write.
 fn half_done<'a>(
     first: &'a Write<'a>,
     start: usize,

@@ -1,8 +1,9 @@
 //! Finds the jobs that a violation of the live mode concerns, and their history.
 //!
-//! The *rows* of a job are those that were inserted to add it, or by a transaction that changed its rows
-//! and those of no other job. Its *history* consists of its arrival, the statements that returned, wrote
-//! or tried to write its rows, and the events of the workers that had it in hand.
+//! The *rows* of a job are the rows that were inserted to add it, and those inserted by a
+//! transaction that changed the rows of this job and of no other. Its *history* consists of its
+//! arrival, the statements that returned, wrote or tried to write its rows, and the events that
+//! workers reported while they were handling it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ use rowlock_model::{Outcome, Row};
 use super::accesses::{Accesses, Target};
 use super::{Evidence, PropertyInput, find_effects, process, start_of};
 
-/// The number of steps that are shown from each end of a longer history.
+/// The number of steps that a report shows from the beginning and from the end of a job's history
+/// if the history is too long to show in full.
 const STEPS_PER_END: usize = 7;
 
 /// The number of a job.
@@ -29,17 +31,23 @@ type Image<'a> = (usize, &'a Row);
 /// The jobs of a run.
 struct Jobs<'a> {
     log: &'a Accesses<'a>,
-    /// The job of each version chain that belongs to one.
+    /// The job to which each row belongs, by the index of the row's version chain. Rows that belong
+    /// to no job are absent.
     owners: BTreeMap<usize, Job>,
-    /// The steps of all histories, in order.
+    /// Each step that concerns a job, with that job, in the order of the steps.
     steps: Vec<(usize, Job)>,
-    /// The version of each of those rows that a process has last received or written, unless it has
-    /// deleted the row.
+    /// For each process and row, the version that the process last received or wrote. The key is
+    /// the label of the process and the index of the row's version chain. An entry is removed when
+    /// the process deletes the row.
     known: BTreeMap<(&'a str, usize), &'a Row>,
 }
 
-/// Returns the history of the jobs that a violation concerns, and removes the writes to the rows of all
-/// other jobs from `log`, so that no cause is sought in them. It has no effect if no job was added.
+/// Narrows a counterexample of the live mode, which handles many jobs, down to the jobs that the
+/// violation concerns. Returns the steps that handled those jobs.
+///
+/// If the property is a query or counts events, this also removes the writes to the rows of all
+/// other jobs from `log`, so that they cannot be mistaken for the cause. It does nothing if no job
+/// was added during the run.
 pub(in crate::recorder) fn focus(
     input: &PropertyInput,
     trace: &Trace,
@@ -53,7 +61,8 @@ pub(in crate::recorder) fn focus(
     let concerned = jobs.concerned(input, trace);
     let history = jobs.history(&concerned);
     let owners = jobs.owners;
-    // An error or a cycle can be due to the work on any other job.
+    // An error or a dependency cycle can be caused by the work on any other job, so for those all
+    // writes are kept.
     let is_own_cause = match input {
         PropertyInput::Query(_) => true,
         PropertyInput::Steps(steps) => steps.iter().all(|at| log.events[*at].action().is_some()),
@@ -73,7 +82,9 @@ fn added_job(event: &Event) -> Option<Job> {
     }
 }
 
-/// Returns the job of each version chain that belongs to one.
+/// Returns the job to which each row belongs, by the index of the row's version chain. A row
+/// belongs to a job if it was inserted to add that job, or by a transaction that wrote the rows of
+/// that job and of no other.
 fn owners(log: &Accesses<'_>) -> BTreeMap<usize, Job> {
     let mut owners = BTreeMap::new();
     if log.events.iter().find_map(added_job).is_none() {
@@ -93,8 +104,9 @@ fn owners(log: &Accesses<'_>) -> BTreeMap<usize, Job> {
     owners
 }
 
-/// Returns the versions among those `read` from which the `rows` of a result come. A query reads more
-/// than it returns, so these are the ones that share the most values with one of the rows.
+/// Guesses from which of the row versions in `read` the result `rows` of a query come. A query
+/// reads more rows than it returns, so for each result row, this picks the versions that have the
+/// most values in common with it.
 fn returned<'a>(read: &[Image<'a>], rows: &[Row]) -> Vec<Image<'a>> {
     let mut found = Vec::new();
     for row in rows {
@@ -159,8 +171,8 @@ impl<'a> Jobs<'a> {
         self.log.writes.iter().any(|w| parts.contains(&w.step))
     }
 
-    /// Returns the jobs whose rows a statement returns, writes or tries to write. It takes the steps
-    /// `parts`, of which `step` is the last.
+    /// Returns the jobs whose rows a statement returns, writes or tries to write. It takes the
+    /// steps `parts`, of which `step` is the last.
     fn follow_statement(&mut self, parts: &[usize], step: usize) -> BTreeSet<Job> {
         let log = self.log;
         let party = process(&log.events[step]);
@@ -181,7 +193,8 @@ impl<'a> Jobs<'a> {
             }
             is_attempt = Verb::of_tag(&result.tag).is_write();
         }
-        // A poll writes nothing either, but it does not ask for the row as its worker last knew it.
+        // A write that changed nothing was an attempt on a job if its condition matches the row as
+        // this worker last saw it. A poll that finds nothing does not meet that test.
         if is_attempt && chains.is_empty() && !self.has_written(parts) {
             let known = self.known.iter().filter(|((owner, _), _)| *owner == party);
             for (&(_, chain), image) in known {
@@ -204,8 +217,9 @@ impl<'a> Jobs<'a> {
         jobs.copied().collect()
     }
 
-    /// Returns the job that the process of a step has last dealt with until then. Since it can have
-    /// several in hand, one whose number is in the text of an event is preferred.
+    /// Returns the job that the process of `step` was handling at that step, which is normally the
+    /// last one whose rows it used. A worker can handle several jobs at once, so if the step
+    /// reports an event that contains the number of one of its jobs, that job is returned instead.
     fn in_hand(&self, step: usize) -> Option<Job> {
         let events = self.log.events;
         let text = match events[step].action() {
@@ -221,8 +235,9 @@ impl<'a> Jobs<'a> {
         named.or_else(|| own.next())
     }
 
-    /// Returns the jobs of the events or the rows that violate a property, or else that of the last step
-    /// on which it depends.
+    /// Returns the jobs that a violation concerns: those of the events that the property counted,
+    /// or of the rows that its query returns. If there are none, returns the job that was being
+    /// handled in the last step on which the violation depends.
     fn concerned(&self, input: &PropertyInput, trace: &Trace) -> BTreeSet<Job> {
         let log = self.log;
         let found = match input {
@@ -265,7 +280,9 @@ impl<'a> Jobs<'a> {
         jobs.copied().collect()
     }
 
-    /// Returns the steps of some jobs, without the repetitions between two writes to their rows.
+    /// Returns the steps that concern any of `jobs`, shortened for a report. A step is omitted if
+    /// it repeats an earlier one with the same result and none of these steps has written in
+    /// between. If the list is still long, only its beginning and its end are kept.
     fn history(&self, jobs: &BTreeSet<Job>) -> Vec<usize> {
         let events = self.log.events;
         let own = self.steps.iter().filter(|(_, job)| jobs.contains(job));

@@ -21,8 +21,8 @@ pub(super) fn granted(state: &ServerState) -> impl Iterator<Item = (usize, &Lock
     locks.filter(|(_, lock)| lock.is_granted)
 }
 
-/// Returns the steps that leave an advisory lock on an idle server connection of a pooler, where it belongs
-/// to no client.
+/// Returns the steps that leave an advisory lock on an idle server connection of a pooler, where it
+/// belongs to no client.
 pub(super) fn steps_that_leave_a_lock(states: &[ServerState]) -> impl Iterator<Item = usize> {
     let is_new = |before: &ServerState, lock: &LockEntry| on_object(before, lock).next().is_none();
     let steps = states.windows(2).enumerate().filter(move |(_, pair)| {
@@ -59,7 +59,8 @@ impl Run<'_> {
         })
     }
 
-    /// Explains a statement that timed out by the chain of waits in front of it.
+    /// Explains a statement that timed out while it waited for a lock. The facts list the chain of
+    /// waits: the session that blocked it, the session that blocked that one, and so on.
     pub(super) fn timeout(&self) -> Found {
         let step = self.effects.failure?;
         let events = self.log.events;
@@ -76,8 +77,9 @@ impl Run<'_> {
             if facts.is_empty() && waits::is_queued(state, edge) {
                 pattern = Pattern::LockQueue;
             }
-            // A blocker that waits for the same object may hold only a lock that blocks nobody. The
-            // modes of table locks tell whether it does.
+            // If the blocker is itself waiting for the same object, it may only be ahead in the
+            // queue, and the lock that it holds may be irrelevant. That lock is therefore not
+            // named, except for table locks, whose modes show whether they conflict.
             let is_queued =
                 |next: &WaitEdge| next.waiter == edge.blocker && next.object == edge.object;
             if !waits::is_for_table(self.trace, &fact)
@@ -91,7 +93,9 @@ impl Run<'_> {
         (!facts.is_empty()).then_some((pattern, facts))
     }
 
-    /// Explains a query that found no row because it skipped those that one step had locked.
+    /// Explains a query that returned no rows because `SKIP LOCKED` skipped them. It applies only
+    /// if all row locks of other sessions on the table were taken in a single step, which the
+    /// explanation names.
     pub(super) fn skipped(&self) -> Found {
         let read = self.decisive()?;
         self.result(read).filter(|result| result.rows.is_empty())?;
@@ -124,7 +128,9 @@ impl Run<'_> {
         Some((Pattern::LockNotAvailable, vec![fact]))
     }
 
-    /// Explains a request, without a wait, for an advisory lock or for a lock on a whole database.
+    /// Explains the result of a statement that asked for a lock without waiting: an advisory lock,
+    /// as with `pg_try_advisory_lock`, or SQLite's lock on the whole database. Either another
+    /// session held the lock, or the session got an advisory lock that it already held.
     pub(super) fn lock_request(&self) -> Found {
         let step = self.decisive()?;
         let own = Some(self.session(step)?);
@@ -162,8 +168,9 @@ impl Run<'_> {
         }
     }
 
-    /// Finds that a lock of the state with index `at` outlasted a release because it was taken twice.
-    /// Returns the steps that took it, took it again and released it, and the fact.
+    /// Checks whether an advisory lock is still held in the state with index `at` because its
+    /// session took it twice and released it only once. If so, returns the three steps that took
+    /// it, took it again and released it, and the fact that describes this.
     fn stacked(&self, at: usize, lock: &LockEntry) -> Option<([usize; 3], Fact)> {
         let log = self.log;
         let taken = self.taken(at, lock)?;
@@ -189,7 +196,8 @@ impl Run<'_> {
         holds(&steps)?.then_some((steps, fact))
     }
 
-    /// Explains a query whose result would differ if its session had taken an advisory lock only once.
+    /// Explains a query whose result would differ if its session had taken an advisory lock only
+    /// once.
     pub(super) fn stacked_lock(&self) -> Found {
         let step = self.decisive().filter(|step| self.log.is_query(*step))?;
         let own = self.session(step);
@@ -205,8 +213,9 @@ impl Run<'_> {
         })
     }
 
-    /// Finds a lock that the server took from a session, before an effect that the lock should have
-    /// protected or kept out.
+    /// Explains a violation by a lock that a session lost when the server terminated the session or
+    /// a timeout fired. It applies only if the loss matters: the former holder or the next holder
+    /// later takes a step that the violated property examined.
     pub(super) fn lost_lock(&self) -> Found {
         let events = self.log.events;
         let states = &self.trace.states;
@@ -226,7 +235,9 @@ impl Run<'_> {
                     self.taken(at, other).filter(|taken| *taken > step)
                 });
                 let is_used = next.is_some_and(|next| self.has_effect_from(next));
-                // The writes under a lock on a row are rolled back with it, so only a counted step lasts.
+                // The writes that were made under a row lock are rolled back when it is lost. The
+                // loss therefore matters only if the property has already counted a step of the
+                // holder, such as a reported event.
                 let was_counted = self.effects.steps.range(..step).any(is_holder);
                 let matters = if lock.is_advisory() {
                     is_used || self.has_effect_from(step)
@@ -240,7 +251,8 @@ impl Run<'_> {
         Some((Pattern::LostLock, vec![fact?]))
     }
 
-    /// Finds an advisory lock whose holder lost it and then took part in the race that `facts` describe.
+    /// Finds an advisory lock whose holder lost it and then took part in the race that `facts`
+    /// describe.
     pub(super) fn lock_lost_before_race(&self, facts: &[Fact]) -> Option<Fact> {
         let fact = self.lost_lock()?.1.pop()?;
         let loss = self.trace.advisory_lock_loss(&fact)?;
@@ -251,7 +263,9 @@ impl Run<'_> {
         (steps.any(is_unprotected) || self.has_effect_from(loss)).then_some(fact)
     }
 
-    /// Finds an advisory lock from `step` that remains at the end, if the violation ends with the sessions.
+    /// Finds an advisory lock that the statement of `step` took and that is still held at the end
+    /// of the run. It is returned only if it can explain the violation: a session still waits for
+    /// it, or the property's query finds nothing once all sessions have ended.
     pub(super) fn leaked_lock(&self, step: usize) -> Option<Fact> {
         let last = self.trace.states.len().checked_sub(1)?;
         let own = self.session(step);

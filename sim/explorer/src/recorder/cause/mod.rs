@@ -1,14 +1,23 @@
 //! Derives why a counterexample violates its property.
 //!
-//! The derivation starts from the *effects*: the steps whose writes or events the property looked
-//! at. It then finds the reads that preceded those effects and missed a write of another process
-//! (`races`), the faults that came between them (`faults`), or the cycle of waits (`waits`). If the
-//! property did not look at the row of such a read, other orders are tried to see which read matters
-//! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
-//! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
-//! An advisory lock that has failed behind a pooler takes the place of the race that it allowed (`pooler`).
-//! In the live mode, it considers only the job concerned (`jobs`). The checks and acts to blame follow
-//! from the facts (`blame`, `act`), or else from the write that opens the window (`interruption`).
+//! The derivation starts from the *effects*, which are the steps whose writes or events the
+//! property examined. For example, if an invariant finds two bookings of one room, the effects are
+//! the two inserts. It produces the *facts* that led to them, such as a read that missed a write,
+//! and if possible a *pattern*, which names the kind of bug, such as a lost update.
+//!
+//! * `races` finds the reads that preceded the effects and missed a write of another process. If
+//!   the property did not examine the row of such a read, `reorder` tries other orders to see which
+//!   read matters. If several explanations remain possible, none is given.
+//! * `faults` finds a crash, a lost reply or an expired lease between the effects.
+//! * `waits` finds a cycle of lock waits.
+//! * `results` and `locks` apply if there is no pattern yet. They explain why the statement at
+//!   which the property failed got its result.
+//! * `pooler` recognizes an advisory lock that did not work behind a pooler. That is reported
+//!   instead of the race that the lock should have prevented.
+//! * `jobs` restricts the derivation in the live mode to the job that the violation concerns.
+//! * `blame` and `act` derive two statements from the facts: the *check*, whose result went stale,
+//!   and the *act*, which relied on that result. If there is no such pair, `interruption` looks for
+//!   a write after which the process must not be interrupted.
 
 mod accesses;
 mod act;
@@ -42,16 +51,18 @@ pub(super) use self::accesses::{Accesses, Server};
 pub(super) use self::jobs::focus;
 use super::reorder::Rerun;
 
-/// The data or events that the violated property has checked.
+/// The data or events that the violated property has examined. The search for the cause of the
+/// violation starts from them.
 #[derive(Debug)]
 pub(crate) enum PropertyInput {
     /// A cycle of dependencies of one of these kinds.
     Cycle(Vec<Guarantee>),
     /// The rows that this query reads at the end of the run.
     Query(String),
-    /// The parts of the outcome that differ from the closest serial one.
+    /// The tables and events in which the run differs from the most similar run in which the
+    /// processes run one after another.
     Outcome(Differences),
-    /// These steps, which a monitor counted.
+    /// The steps with these indexes, whose events a monitor counted toward the violation.
     Steps(Vec<usize>),
     /// The failure of [`Evidence::failed`], or else of the process that took the last step.
     Failure,
@@ -63,15 +74,18 @@ pub(crate) enum PropertyInput {
     Other,
 }
 
-/// What other runs have shown about a violation.
+/// What is known about a violation besides the reads and writes of its own run. It helps to choose
+/// among several possible causes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
-    /// Whether the judge has found it. It compares all tables, so a stale read of one that differs can
-    /// still be a bystander.
+    /// Whether the violation was found by the comparison with serial runs (`no race`), as opposed
+    /// to a property that the user has stated. That comparison covers all tables, so a stale read
+    /// of a table that differs is not necessarily the cause.
     pub(crate) is_judged: bool,
     /// The label of a process that has ended with an unhandled error.
     pub(crate) failed: Option<String>,
-    /// The start of its [window](rowlock_oracle::windows).
+    /// The step at which the race begins, if it is known: pausing the process just after that step
+    /// causes the violation, but pausing it just before does not. See [`rowlock_oracle::windows`].
     pub(crate) window_start: Option<WindowStart>,
     /// The call stacks that are known, by step.
     pub(crate) stacks: BTreeMap<usize, CallStack>,
@@ -86,28 +100,34 @@ impl Evidence {
 /// What happened in a simulated run besides its reads, writes and results.
 #[derive(Debug, Default)]
 pub(crate) struct SideEffects {
-    /// The actions of foreign keys, each with its step.
+    /// The changes that foreign keys made, as by `ON DELETE CASCADE`, each with the index of its
+    /// step.
     pub(crate) cascades: Vec<(usize, Cascade)>,
-    /// The steps that answered a request for which no task was waiting.
+    /// The steps in which the server completed a statement although the client was no longer
+    /// waiting for the reply, for example because its task had been canceled.
     pub(crate) discarded: Vec<usize>,
-    /// The steps in which a pooler assigned a server connection, each with the index of that connection.
+    /// The steps in which a pooler assigned a server connection, each with the index of that
+    /// connection.
     pub(crate) routes: Vec<(usize, u8)>,
 }
 
-/// A cause, with what else the violation is known to depend on.
+/// The explanation of a violation: its cause, the statements to blame, and the steps and tables
+/// that a report should show.
 #[derive(Debug, Default)]
 pub(super) struct Derivation {
     pub(super) cause: Cause,
     pub(super) blame: Vec<Blame>,
-    /// Whether another stale read than that of the facts may be the one that matters.
+    /// Whether the run has another stale read that could be the real cause, besides the one that
+    /// `cause` names. No statements are blamed in that case.
     is_ambiguous: bool,
     /// The steps on which the violation depends.
     pub(super) steps: BTreeSet<usize>,
-    /// The server's IDs of the tables whose rows the facts mention.
+    /// The server's IDs of the tables whose rows are mentioned in `cause`.
     pub(super) tables: BTreeSet<u32>,
 }
 
-/// The steps and the writes that a property looked at.
+/// The *effects* of a run: the steps and the writes that the violated property has examined. For
+/// example, if an invariant finds two bookings of one room, these are the two inserts.
 #[derive(Default)]
 struct Effects<'a> {
     steps: BTreeSet<usize>,
@@ -165,7 +185,8 @@ fn derive_from_effects(
         && let Some(victim) = victim_that_gave_up(trace, log)
     {
         let deadlock = waits::deadlock(trace, log, victim);
-        // No row that was read decides who gets a table lock.
+        // A deadlock on table locks does not depend on which rows were read, so it replaces an
+        // explanation by a stale read.
         let mut facts = deadlock.cause.facts.iter();
         if found.cause.facts.is_empty() || facts.any(|fact| waits::is_for_table(trace, fact)) {
             found = deadlock;
@@ -248,7 +269,8 @@ fn find_effects<'a>(
         PropertyInput::Failure => {
             let label = effects.evidence.failed.as_deref();
             let label = label.or(log.events.last().map(process));
-            // An error before the start of the race window also occurs without the race, so it is handled.
+            // An error before the step at which the race begins also occurs without the race, so
+            // the process must have handled it.
             let failure = label.and_then(|label| fatal_error(trace, log, label));
             effects.failure =
                 failure.filter(|step| Some(*step) >= effects.evidence.window_start_step());
@@ -264,7 +286,8 @@ fn find_effects<'a>(
     effects
 }
 
-/// Returns whether a write has a bearing on a read or a scan of a property's query.
+/// Returns whether a write affects one access of a property's query: the query read a version of
+/// the written row, or the write changes what its scan finds.
 fn affects(log: &Accesses<'_>, write: &Write<'_>, read: &TraceEvent) -> bool {
     match read {
         TraceEvent::Read { table, row } => *table == write.table && log.is_version_of(write, row),
@@ -273,8 +296,10 @@ fn affects(log: &Accesses<'_>, write: &Write<'_>, read: &TraceEvent) -> bool {
     }
 }
 
-/// Returns the last failed statement of the process with this label, unless it has come back to the
-/// table since, as for a retry. What it does to other tables, such as a log, is a consequence.
+/// Returns the step of the last failed statement of the process with this label, unless the process
+/// has recovered from it. It has recovered if it later runs a successful statement on the same
+/// table, as in a retry. Later statements on other tables, such as a write to an error log, do not
+/// count.
 fn fatal_error(trace: &Trace, log: &Accesses<'_>, label: &str) -> Option<usize> {
     let events = log.events;
     let own = (0..events.len()).filter(|step| process(&events[*step]) == label);
@@ -293,8 +318,8 @@ fn fatal_error(trace: &Trace, log: &Accesses<'_>, label: &str) -> Option<usize> 
     (!own.clone().any(recovers)).then_some(failed)
 }
 
-/// Returns whether the statement of a step was aborted in a deadlock, either by its detection or by a
-/// timeout that came first.
+/// Returns whether the statement of a step was aborted in a deadlock, either by its detection or by
+/// a timeout that came first.
 fn is_victim(trace: &Trace, events: &[Event], step: usize) -> bool {
     match error_class(&events[step]) {
         Some(ErrorClass::Deadlock) => true,
@@ -305,20 +330,22 @@ fn is_victim(trace: &Trace, events: &[Event], step: usize) -> bool {
     }
 }
 
-/// Returns the step in which a process has lost a deadlock, if it has not tried again. A process that
-/// handles the error has not failed, but its answer and its rows are those of no serial run.
+/// Returns the last step in which a statement was aborted in a deadlock, if its process did not
+/// retry afterward. A process that catches the error and gives up has not failed, but the deadlock
+/// still explains why its response and its rows match no serial run.
 fn victim_that_gave_up(trace: &Trace, log: &Accesses<'_>) -> Option<usize> {
     let victim = (0..log.events.len()).rfind(|step| is_victim(trace, log.events, *step))?;
     fatal_error(trace, log, process(&log.events[victim])).filter(|last| *last == victim)
 }
 
-/// States who wrote the rows that the property looked at, unless the facts already do.
+/// Adds a fact to the cause that lists the writes which the violated property has examined, unless
+/// the existing facts already mention all of them.
 fn add_writes(found: &mut Derivation, effects: &Effects<'_>, log: &Accesses<'_>) {
     let facts = &mut found.cause.facts;
     let mentioned: BTreeSet<usize> = facts.iter().flat_map(Fact::steps).collect();
     let mut writes = effects.writes.clone();
     writes.dedup_by_key(|write| (write.step, write.chain));
-    // A lost update accounts for its row, however often that was written.
+    // A lost update explains all writes to its row, so those need not be listed.
     let is_lost = found.cause.pattern == Some(Pattern::LostUpdate);
     let is_told = |write: &&Write<'_>| {
         let mut told = writes.iter().filter(|told| mentioned.contains(&told.step));
@@ -338,7 +365,8 @@ fn error_class(event: &Event) -> Option<ErrorClass> {
     }
 }
 
-/// Returns the label of the process that takes a step. That of its second session ends with `/2`.
+/// Returns the label of the process that takes a step. An event has the label of its session, such
+/// as `worker-1/2` for the second session of `worker-1`, so the suffix is removed.
 fn process(event: &Event) -> &str {
     event.actor.split('/').next().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Explains a violation by a session-level advisory lock behind a transaction pooler.
 //!
-//! Such a lock belongs to a server connection instead of a client. It does not keep out another client that
-//! gets the same connection, and an unlock on another connection does not release it.
+//! Such a lock belongs to a server connection instead of a client. It does not keep out another
+//! client that gets the same connection, and an unlock on another connection does not release it.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ use super::{Derivation, PropertyInput, process, waits};
 
 /// The part of a run in which a client believes that it holds an exclusive advisory lock.
 struct CriticalSection<'a> {
-    /// From the step that got the lock to the client's attempt to release it, or to the end of the run.
+    /// The steps from the one that got the lock up to the client's attempt to release it, or up to
+    /// the end of the run.
     steps: Range<usize>,
     lock: &'a LockEntry,
     /// The index of `lock` in the state after the first step.
@@ -22,8 +23,8 @@ struct CriticalSection<'a> {
 }
 
 impl Run<'_> {
-    /// Returns the cause of the violation, if that is an advisory lock on a server connection of a pooler.
-    /// `found` is the cause that was derived from the reads, writes and waits alone.
+    /// Returns the cause of the violation, if that is an advisory lock on a server connection of a
+    /// pooler. `found` is the cause that was derived from the reads, writes and waits alone.
     pub(super) fn pooled_lock(&self, found: &Derivation) -> Option<Derivation> {
         if self.side_effects.routes.is_empty() {
             return None;
@@ -34,7 +35,8 @@ impl Run<'_> {
         }
     }
 
-    /// Finds a lock that remains on an idle server connection, and that has leaked or blocks a client forever.
+    /// Finds a lock that remains on an idle server connection, and that has leaked or blocks a
+    /// client forever.
     fn abandoned_lock(&self) -> Option<Derivation> {
         let last = self.trace.states.len().checked_sub(1)?;
         let state = &self.trace.states[last];
@@ -66,9 +68,13 @@ impl Run<'_> {
         })
     }
 
-    /// Finds two clients that held one lock at the same time, if the lock should have prevented the violation.
-    /// Both must contribute to the violation while they hold it, and the race in `facts` must lie entirely
-    /// within their critical sections. For example, a read before the lock goes stale without a pooler too.
+    /// Finds two clients that both believed that they held the same exclusive advisory lock,
+    /// because the pooler gave them the same server connection.
+    ///
+    /// This is returned as the cause only if a working lock would have prevented the violation.
+    /// Both clients must contribute to the violation while they hold the lock, and the race in
+    /// `facts` must lie entirely within their critical sections. For example, a read before the
+    /// lock is taken would go stale without a pooler too.
     fn shared_lock(&self, facts: &[Fact]) -> Option<Derivation> {
         let mut racing = Vec::new();
         for fact in facts {
@@ -121,7 +127,8 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the critical section that `step` begins, if it asks for an exclusive advisory lock and gets it.
+    /// Returns the critical section that `step` begins, if it asks for an exclusive advisory lock
+    /// and gets it.
     fn critical_section(&self, step: usize) -> Option<CriticalSection<'_>> {
         let after = self.trace.states.get(step + 1)?;
         let is_exclusive = |lock: &LockEntry| lock.is_advisory() && lock.mode == "ExclusiveLock";
@@ -142,8 +149,9 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the step in which a server connection got a lock that it has held ever since, up to the state
-    /// with index `at`. Returns `None` if several connections hold the lock in shared mode.
+    /// Returns the step in which a server connection got a lock that it has held ever since, up to
+    /// the state with index `at`. Returns `None` if several connections hold the lock in shared
+    /// mode.
     fn acquisition(&self, at: usize, lock: &LockEntry) -> Option<usize> {
         let states = &self.trace.states[..=at];
         if on_object(&states[at], lock).count() > 1 {
@@ -153,7 +161,8 @@ impl Run<'_> {
             if on_object(&states[step], lock).next().is_none() {
                 return Some(step);
             }
-            // A release passes the lock directly to a waiting client, whose statement returns later.
+            // A release passes the lock directly to a waiting client, whose statement returns
+            // later.
             let holder = on_object(&states[step + 1], lock).next()?.1.session?;
             states[step]
                 .request(holder)
@@ -162,8 +171,8 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the first statement after `taken` with which its client would have released the lock on a
-    /// direct connection.
+    /// Returns the first statement after `taken` with which its client would have released the lock
+    /// on a direct connection.
     fn unlock(&self, taken: usize, lock: &LockEntry) -> Option<usize> {
         let events = self.log.events;
         let holds_after = |steps: &[usize]| {

@@ -20,10 +20,12 @@ use crate::property::adya::{DependencyKind, Edge};
 use crate::recorder::reorder::{Reordering, SeenWrite};
 use crate::state::history::TransactionStatus;
 
-/// The largest number of stale reads that are compared.
+/// The largest number of stale reads that are considered as the cause of a violation. If a run has
+/// more, none of them is considered.
 const MAX_STALE_READS: usize = 200;
 
-/// The largest number of queries that are named in addition to the last one that missed a write.
+/// The largest number of earlier queries that an explanation lists as having missed the same write
+/// as the stale read that it names.
 const MAX_EARLIER_READS: usize = 3;
 
 /// A step, and the transaction to which it belongs.
@@ -39,7 +41,7 @@ enum Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    /// Returns the write that the link is about.
+    /// Returns the write that was missed or seen, or the later of two writes to the same row.
     fn write(self) -> &'a Write<'a> {
         match self {
             Link::Missed(_, write) | Link::Saw(_, write) | Link::Overwrote(_, write) => write,
@@ -77,7 +79,8 @@ pub(super) fn anomaly(kinds: &[Guarantee], log: &Accesses<'_>) -> Derivation {
     };
     let links: Option<Vec<Link<'_>>> = anomaly.edges.iter().map(link).collect();
     let mut links = links.unwrap_or_default();
-    // An edge starts at the first read of a version, but a fact at the last one.
+    // The dependency graph records the first read of a row version, but the explanation should name
+    // the last query that read it before the overwrite.
     if let [
         Link::Missed((read, transaction), missed),
         Link::Overwrote(_, own),
@@ -109,7 +112,11 @@ pub(super) fn anomaly(kinds: &[Guarantee], log: &Accesses<'_>) -> Derivation {
     found
 }
 
-/// Explains effects by a read that was out of date when its process went on to one of them.
+/// Explains a violation by a stale read: a process read something, missed a write of another
+/// process, and went on to one of the steps that the property examined (`effects`).
+///
+/// `reorder` tries other orders to find out which read matters. It is called only if the reads and
+/// writes of this run do not show that.
 pub(super) fn explain<'a>(
     effects: &Effects<'a>,
     log: &'a Accesses<'a>,
@@ -131,7 +138,8 @@ pub(super) fn explain<'a>(
     let window_start = effects.evidence.window_start.as_ref();
     let opened = window_start.and_then(|start| in_window(start, effects, log));
     let mut found = opened.unwrap_or_else(|| weigh(effects, log, has_jobs, reorder));
-    // A stale read that is itself the last effect was not acted on.
+    // If the stale read is itself the last step that the property examined, nothing has acted on
+    // it, so this is no check-then-act race.
     if let [Fact::Missed { read, .. }] = found.cause.facts[..]
         && effects.steps.last() == Some(&read)
         && log.writes.iter().all(|write| write.step != read)
@@ -157,10 +165,13 @@ pub(super) fn explain<'a>(
     found
 }
 
-/// Explains effects by the start of their window, or by that of an enclosing one.
+/// Explains a violation by the statement at which its race window starts, that is, the first
+/// statement after which a pause of the process causes the violation.
 ///
-/// A process that has passed a stale check can read further rows of the same table on its way to the
-/// write. If it writes the row of that check and not theirs, they only add to the symptoms of one race.
+/// An earlier statement whose window is still open can be the better explanation. After a stale
+/// check, a process may read further rows of the same table before it writes. If it then overwrites
+/// the row of that check and not the later ones, the later reads only add symptoms to the same
+/// race, so the earlier check is reported.
 fn in_window<'a>(
     window_start: &WindowStart,
     effects: &Effects<'a>,
@@ -180,7 +191,10 @@ fn in_window<'a>(
     Some(guarding.unwrap_or(own))
 }
 
-/// Explains effects by the step that opens their window, if that has missed a write.
+/// Explains a violation by the statement in `step`, given that a pause of its process just after
+/// that step causes the violation. It looks for a write of another process that the statement
+/// missed, and returns the most specific explanation. Returns `None` if there is no such write, or
+/// if the statement may only have taken the snapshot for a later stale query.
 fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
     let search = Search {
         log,
@@ -196,7 +210,8 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         let pairs = own.flat_map(|read| log.writes.iter().map(move |write| (read, write)));
         pairs.filter(is_missed)
     };
-    // It may only have taken the snapshot that makes a later query stale.
+    // If a later query of this process misses an earlier committed write, this step may only have
+    // taken the snapshot that makes that query stale.
     let has_snapshot = missed_from(step + 1).any(|(read, write)| {
         write.is_committed && write.step < read.step && log.is_query(read.step)
     });
@@ -214,7 +229,8 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         let name = log.tables.name(table);
         name.is_some_and(|name| later.any(|at| log.writes_to(at, name)))
     };
-    // This process sends the same statement, which has opened no window here.
+    // A read of the other process is irrelevant if this process sends the same SQL too, in a
+    // statement other than the one at which the race begins.
     let is_bystander = |other: usize| {
         let sql = |step| log.statement(step).map(|statement| &statement.sql);
         let mut own = (0..log.events.len()).filter(|at| search.party(*at) == search.party(step));
@@ -223,10 +239,13 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
     let described = missed.into_iter().rev().flat_map(|(read, write)| {
         let link = Link::Missed((step, read.transaction), write);
         let mut closing = search.closing_links(read, write);
-        // If this process has written the row first, as under a lock, its check was still true when it acted.
+        // If this process wrote the row first, as under a lock, its read was still true when it
+        // acted. The other process's stale read is then kept in any case.
         let has_written_first = search.has_written_first(step, write);
         closing.retain(|link| match *link {
-            // Neither a second lookup nor a process that acts on the checked table mixes two states.
+            // A later query that sees a write of the other process suggests read skew. That is not
+            // the problem if it only reads the same row again, or if this process goes on to write
+            // the checked table.
             Link::Saw(_, seen) => seen.chain != write.chain && !acts_on(write.table),
             Link::Missed((other, _), _) => has_written_first || !is_bystander(other),
             Link::Overwrote(..) => true,
@@ -250,9 +269,12 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         .or_else(|| uncommitted(step, log))
 }
 
-/// Explains effects by a step on a real server that opens their window, although its reads are unknown.
-/// That is so for a write that finds no row, for a cursor, and for a query that sees its own transaction's
-/// writes.
+/// Explains a violation on a real server by the statement in `step`, although the rows that it read
+/// could not be observed. That is so for a write that finds no row, for a cursor, and for a query
+/// that sees its own transaction's writes.
+///
+/// The statement is assumed to have missed the first later write of another process to a table that
+/// it names. If the statement is itself a write, only an insert counts.
 fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     let Some(Outcome::Done(result)) = &log.events[step].outcome else {
         return None;
@@ -273,12 +295,13 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     check_then_act(step, write, log)
 }
 
-/// Explains effects by a write on a real server that opens their window before it is committed.
+/// Explains a violation on a real server that occurs if a process pauses after the write in `step`,
+/// before it has committed that write.
 ///
-/// For example, each request inserts a row and numbers it by counting the rows. If one request is paused after
-/// its insert, the other counts without seeing that row. The reads of the second request's query are unknown,
-/// because its transaction has written too. It is taken for the check unless a different query with unknown
-/// reads could have missed the row as well.
+/// For example, each request inserts a row and numbers it by counting the rows. If one request is
+/// paused after its insert, the other counts without seeing that row. The rows that this count
+/// reads cannot be observed, because its transaction has written too. It is assumed to be the stale
+/// read, unless a different query with unobserved reads could have missed the row as well.
 fn uncommitted(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     let write = log.writes.iter().find(|write| write.step == step)?;
     let table = log.tables.name(write.table)?;
@@ -311,11 +334,13 @@ fn check_then_act(read: usize, missed: &Write<'_>, log: &Accesses<'_>) -> Option
     Some(found)
 }
 
-/// Returns whether the statement of `step` has deleted a row, and a later `insert` has not made it stale.
+/// Returns whether the statement of `step` has deleted a row, and the later `insert` is no reason
+/// to consider that deletion stale. There are two such cases:
 ///
-/// That is so if it has named its row by the key, and the new row has another key. It is also so if the
-/// insert restores the deleted row, which its own process had still found. Django's `save()` does that if
-/// its `UPDATE` matches no row, and the stale statement is then the query that found the row.
+/// * The deletion selected its row by the primary key, and the new row has another key.
+/// * The insert restores the deleted row, which the inserting process had read before it was
+///   deleted. Django's `save()` does that if its `UPDATE` matches no row. The stale statement is
+///   then the query that found the row.
 fn is_unrelated_to_deletion(insert: &Write<'_>, step: usize, log: &Accesses<'_>) -> bool {
     let key = |write| log.change(write).map(|change| change.key);
     let Some(inserted) = key(insert).filter(|key| !key.is_empty()) else {
@@ -337,14 +362,21 @@ fn is_unrelated_to_deletion(insert: &Write<'_>, step: usize, log: &Accesses<'_>)
     }
 }
 
-/// Explains effects by the likeliest of the stale reads that precede them.
+/// Explains a violation by the most likely of the stale reads that precede the steps which the
+/// property examined (`effects`).
+///
+/// A stale read of a row that the property examined is preferred. If there is none, or another
+/// stale read could be the cause as well, `reorder` is called to try other orders. The result is
+/// marked as ambiguous if that does not decide between them. `has_jobs` says whether the run added
+/// jobs for workers in the live mode.
 fn weigh<'a>(
     effects: &Effects<'a>,
     log: &'a Accesses<'a>,
     has_jobs: bool,
     reorder: impl FnOnce() -> Reordering,
 ) -> Derivation {
-    // The requests that one server handles at the same time differ only in their sessions.
+    // Races between processes are tried first, and then races between sessions. The latter covers
+    // one server process that handles several requests at the same time.
     let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
     let mut searches = parties.into_iter().map(|party| {
         let search = Search {
@@ -353,17 +385,17 @@ fn weigh<'a>(
             party,
         };
         let mut found = search.candidates();
-        // Every job arrives after some poll that has missed it.
+        // Every new job is missed by the poll before it, which is no race.
         found.retain(|links| !has_jobs || process(&log.events[links[0].write().step]) != ENQUEUE);
         found
     });
     let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
-    // The window was not yet open after these reads.
+    // A pause after these earlier reads does not cause the violation, so they are not its cause.
     if let Some(window_start) = effects.evidence.window_start_step() {
         candidates
             .retain(|links| !matches!(links[0], Link::Missed((read, _), _) if read < window_start));
     }
-    // The property looked at these rows, so their races need no further evidence.
+    // A stale read of a row that the property examined is relevant without further evidence.
     let is_direct = |links: &Vec<Link<'_>>| {
         let missed = links[0].write();
         let is_counted = effects.writes.is_empty() && effects.steps.contains(&missed.step);
@@ -411,10 +443,12 @@ fn weigh<'a>(
     found
 }
 
-/// Explains the events of two workers by the last job that one of them wrote after a read which had
-/// missed the other's write.
+/// Explains a violation in the live mode by a job that two workers have both claimed. One worker
+/// wrote the job's row after a read that had missed the other worker's write to it, and both then
+/// reported an event that the property counted. The last such job is used.
 ///
-/// Workers that poll miss every later job and claim, so no other stale read is evidence of a race.
+/// No other stale read is accepted as the cause, because every poll of a worker misses all later
+/// jobs and claims.
 fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
     let party = |step: usize| process(&log.events[step]);
     let precedes_effect = |step: usize| {
@@ -446,7 +480,9 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
     Some(describe(&log.writes.iter().rev().find_map(links)?, log))
 }
 
-/// Adds the other queries on which the reader and the author of a missed write may have acted.
+/// For each missed write in the cause, adds the other queries that may have influenced the two
+/// processes. These are the reader's earlier queries that missed the same write, and the queries in
+/// which the writer had read the row before it wrote.
 pub(super) fn add_other_reads(found: &mut Derivation, log: &Accesses<'_>) {
     for fact in &mut found.cause.facts {
         let Fact::Missed {
@@ -471,7 +507,8 @@ pub(super) fn add_other_reads(found: &mut Derivation, log: &Accesses<'_>) {
     }
 }
 
-/// Returns the first queries before `step` in which its session read the version that `write` replaces.
+/// Returns the queries before `step` in which the same session also missed `write`. Only the first
+/// `MAX_EARLIER_READS` are returned.
 fn earlier_queries(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> Vec<usize> {
     let stale = log.reads.iter().filter(|read| {
         read.step < step
@@ -483,14 +520,22 @@ fn earlier_queries(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> Vec<us
     queries.take(MAX_EARLIER_READS).collect()
 }
 
-/// Returns the most specific explanation. Among equals, the latest read is the closest to the effects.
+/// Returns the explanation with the most specific kind of bug, in the order in which `Pattern`
+/// declares them. Explanations without a kind are ignored. Of several with the same kind, the last
+/// is returned, because its read is the closest to the violation.
 fn best(found: impl DoubleEndedIterator<Item = Derivation>) -> Option<Derivation> {
     let named = found.rev().filter(|found| found.cause.pattern.is_some());
     named.min_by_key(|found| found.cause.pattern)
 }
 
-/// Chooses among explanations by rows that the property did not look at, each given with its stale
-/// read, or finds one by a write that comes after the end of the run.
+/// Chooses an explanation when the rows that the property examined do not determine one.
+/// `described` holds the candidates, each with its stale read. `reordering` says which statements
+/// avoid the violation when they are postponed.
+///
+/// If postponing some statement avoids it, the explanation must be about the table whose writes
+/// that statement missed. The missed write may even lie beyond the end of the run. Otherwise a
+/// candidate is returned only if it accounts for the tables of all stale reads that were not shown
+/// to be harmless.
 fn choose(
     mut described: Vec<(Link<'_>, Derivation)>,
     reordering: &Reordering,
@@ -516,7 +561,8 @@ fn choose(
         let harmless = BTreeSet::from_iter(reordering.harmless.iter().flat_map(tables));
         described.retain(|(link, _)| !harmless.contains(&link.write().table));
         let missed = BTreeSet::from_iter(described.iter().map(|(link, _)| link.write().table));
-        // Only the program knows which of several stale reads it acted on.
+        // If stale reads of other tables remain, it is unknown which one the program acted on, so
+        // none is chosen.
         let best = best(described.into_iter().map(|(_, found)| found));
         return best.filter(|best| missed.is_subset(&best.tables));
     };
@@ -535,7 +581,9 @@ fn choose(
         .or_else(|| preceded(*step, seen.first()?, effects, log))
 }
 
-/// Explains effects by a read that came before a write which the run does not get to.
+/// Explains a violation by a read that missed a write which is not part of the run, because the
+/// violation ended the run first. The write was found by postponing the read. For example, two
+/// workers both read a job as pending and report it, before either one marks it as done.
 fn preceded(
     read: usize,
     write: &SeenWrite,
@@ -584,7 +632,8 @@ fn preceded(
     Some(found)
 }
 
-/// Returns whether a step failed to insert a duplicate into a table that the facts are about.
+/// Returns whether a step failed with a unique violation, and is an insert into one of the tables
+/// that the explanation `found` is about.
 fn is_duplicate(found: &Derivation, step: usize, log: &Accesses<'_>) -> bool {
     error_class(&log.events[step]) == Some(ErrorClass::Unique)
         && log.run_alone(step).iter().any(|event| {
@@ -596,7 +645,8 @@ fn is_duplicate(found: &Derivation, step: usize, log: &Accesses<'_>) -> bool {
 struct Search<'a, 'b> {
     log: &'a Accesses<'a>,
     effects: &'b Effects<'a>,
-    /// Returns the name of whoever takes a step.
+    /// Returns the name of the *party* that takes a step, which is either its process or its
+    /// session. Only steps of different parties can race with each other.
     party: fn(&Event) -> &str,
 }
 
@@ -605,8 +655,8 @@ impl<'a> Search<'a, '_> {
         (self.party)(&self.log.events[step])
     }
 
-    /// Returns whether the party of the step `own` may be the one that takes `step`. A report belongs to no
-    /// session, so it can come from any task of its process.
+    /// Returns whether `step` may belong to the same process or session as the step `own`. An event
+    /// that a program reports has no session, so it may belong to any session of its process.
     fn may_take(&self, step: usize, own: usize) -> bool {
         let events = self.log.events;
         let is_report = matches!(events[step].action(), Some(ClientAction::Report(_)));
@@ -614,8 +664,10 @@ impl<'a> Search<'a, '_> {
             || (is_report && process(&events[step]) == process(&events[own]))
     }
 
-    /// Returns each stale read that precedes an effect, followed by the link that closes its cycle
-    /// if there is one.
+    /// Returns the possible explanations of the violation. Each starts with a stale read whose
+    /// reader later takes a step that the property examined. If another dependency orders the
+    /// writer before the reader, and so forms a cycle with the stale read, it is the second
+    /// element.
     fn candidates(&self) -> Vec<Vec<Link<'a>>> {
         let has_faults = self.log.events.iter().any(faults::is_failure);
         let mut found = Vec::new();
@@ -635,7 +687,9 @@ impl<'a> Search<'a, '_> {
             }
             let missed = Link::Missed((read.step, read.transaction), write);
             let closing = self.closing_links(read, write);
-            // Without a cycle, the order of the processes is serial unless the effect comes last.
+            // Without a cycle, the run is equivalent to one in which the reader runs before the
+            // writer. The stale read can then matter only if the property examined a step of the
+            // reader that comes after the missed write.
             if closing.is_empty() && !has_faults && later.any(|step| write.step < step) {
                 found.push(vec![missed]);
             }
@@ -644,11 +698,12 @@ impl<'a> Search<'a, '_> {
         found
     }
 
-    /// Returns whether the process or session that read in step `read` has itself written the row of
-    /// `write`, in that step or later, but before `write`.
+    /// Returns whether the process or session that read in step `read` has itself written the row
+    /// of `write`, in that step or later, but before `write`.
     ///
-    /// The result of the read was then still true when the reader acted on it. For example, a request
-    /// locks a row, reads it and updates it, and only then does a second request update the row.
+    /// The result of the read was then still true when the reader acted on it. For example, a
+    /// request locks a row, reads it and updates it, and only then does a second request update the
+    /// row.
     fn has_written_first(&self, read: usize, write: &Write<'_>) -> bool {
         self.log.writes.iter().any(|earlier| {
             earlier.chain == write.chain
@@ -662,9 +717,9 @@ impl<'a> Search<'a, '_> {
     /// `MAX_STALE_READS`.
     ///
     /// A query that returns only columns which an update left unchanged has not missed that update.
-    /// A read does not count either if the reader wrote the row itself before the other write, since it
-    /// then no longer relies on what it read. The exception is a reader that later writes its old
-    /// values back.
+    /// A read does not count either if the reader wrote the row itself before the other write,
+    /// since it then no longer relies on what it read. The exception is a reader that later writes
+    /// its old values back.
     fn stale_reads(&self) -> Vec<(&'a Read<'a>, &'a Write<'a>)> {
         let log = self.log;
         let pairs = log
@@ -699,8 +754,9 @@ impl<'a> Search<'a, '_> {
         stale
     }
 
-    /// Returns whether the reader undoes `write` in a column that it has neither changed nor read
-    /// since `read`, as an ORM does that saves all fields of an object several times.
+    /// Returns whether the reader later overwrites `write` with a stale value from `read`, in a
+    /// column that it has neither changed nor read again in between. This is typical of an ORM that
+    /// loads an object once and saves all of its fields several times.
     fn is_written_back(&self, read: &Read<'_>, write: &Write<'_>) -> bool {
         let log = self.log;
         let is_own = |step: usize| step > read.step && self.party(step) == self.party(read.step);
@@ -727,8 +783,9 @@ impl<'a> Search<'a, '_> {
             && log.reflects(read.step, write) == Some(true)
     }
 
-    /// Returns whether a read left nothing behind for `effect`: its statement returned no rows, its
-    /// transaction was rolled back, and its session has since gone on to another one.
+    /// Returns whether a read cannot have influenced the later step `effect`. That is so if its
+    /// statement returned no result set to the client, its transaction was rolled back, and its
+    /// session has started another transaction by that step, as in a retry.
     fn is_abandoned(&self, read: &Read<'_>, effect: usize) -> bool {
         let log = self.log;
         let events = self.log.events;
@@ -749,7 +806,9 @@ impl<'a> Search<'a, '_> {
             && log.reads.iter().any(is_next)
     }
 
-    /// Returns whether a later query told the reader about `write` before its `effect`.
+    /// Returns whether the reader learned of `write` after all, before the step `effect`. That is
+    /// so if a query between `read` and that step saw the write, and either has the same SQL as
+    /// `read` or returns a changed column.
     fn is_read_again(&self, read: &Read<'_>, write: &Write<'_>, effect: usize) -> bool {
         let log = self.log;
         let sql = |step| log.statement(step).map(|statement| &statement.sql);
@@ -774,7 +833,15 @@ impl<'a> Search<'a, '_> {
         })
     }
 
-    /// Returns the first dependency of each kind that puts the writer before the reader.
+    /// Returns the dependencies that form a cycle with a stale read. Since `read` did not see
+    /// `missed`, the reader must precede the writer in any serial order. Each of these requires the
+    /// opposite:
+    ///
+    /// * The reader later overwrites the same row. In that case, nothing else is returned.
+    /// * The writer has also missed a write of the reader.
+    /// * A query of the reader sees a write of the writer, in the same step as `read` or later.
+    ///
+    /// At most one dependency of each kind is returned.
     fn closing_links(&self, read: &Read<'a>, missed: &'a Write<'a>) -> Vec<Link<'a>> {
         let log = self.log;
         let reader = self.party(read.step);
@@ -809,8 +876,8 @@ impl<'a> Search<'a, '_> {
                 log.sees(other, reader_write) == Some(false)
                     && log.reflects(other.step, reader_write) != Some(false)
             });
-            // The last read before the other party's write is the one that guarded it, unless that party
-            // has made the same check.
+            // Prefer a read that precedes the writer's own write, since it may have guarded that
+            // write. Among those, prefer one with the same SQL as `read`, and then the latest.
             let sql = |step| log.statement(step).map(|statement| &statement.sql);
             let other = reads.max_by_key(|other| {
                 let is_same = self.effects.evidence.is_judged && sql(other.step) == sql(read.step);
@@ -832,7 +899,9 @@ impl<'a> Search<'a, '_> {
     }
 }
 
-/// Turns links, each of which ends where the next one starts, into facts and a pattern.
+/// Builds an explanation from a chain of dependencies between transactions, each of which ends
+/// where the next one starts. It has one fact for each dependency, and names the kind of bug, such
+/// as a lost update or a write skew.
 fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     let fact = |link: &Link<'_>| {
         let change = log.change(link.write())?;
@@ -896,8 +965,9 @@ fn adya_name(
     })
 }
 
-/// Returns the last query in which the author of a write read the changed columns, or searched for
-/// the row.
+/// Returns the last step before `write` in which the same session read the row or searched for it.
+/// That read presumably made the session decide to write. A query that is known not to depend on
+/// the changed columns does not count.
 fn guard(write: &Write<'_>, log: &Accesses<'_>) -> Option<usize> {
     let author = &log.events[write.step].actor;
     let guards = |read: &&Read<'_>| {

@@ -1,5 +1,5 @@
-//! Explains a statement that InnoDB failed because its table or index is newer than the snapshot of its
-//! transaction (MySQL manual, "Consistent Nonlocking Reads").
+//! Explains a statement that InnoDB failed because its table or index is newer than the snapshot of
+//! its transaction (MySQL manual, "Consistent Nonlocking Reads").
 
 use rowlock_model::Outcome;
 use rowlock_model::cause::{Fact, Pattern};
@@ -18,7 +18,9 @@ fn has_index(state: &ServerState, table: &str, created: u64) -> bool {
 }
 
 impl Run<'_> {
-    /// Explains the failure in step `failed`, if a schema change has outdated its snapshot.
+    /// Explains the failure in step `failed` if it is MySQL's error "Table definition has changed".
+    /// The explanation names the step that took the transaction's snapshot, and the later schema
+    /// change that rebuilt the table or added an index.
     pub(super) fn outdated_snapshot(&self, failed: usize) -> Found {
         let outcome = &self.log.events[failed].outcome;
         if !matches!(outcome, Some(Outcome::Failed(e)) if &*e.code == TABLE_DEFINITION_CHANGED) {

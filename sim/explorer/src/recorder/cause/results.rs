@@ -1,4 +1,5 @@
-//! Explains the result of the statement at which a property failed, where no race does.
+//! Explains a violation that no stale read explains, by finding out why the statement at which the
+//! property failed got its result. For example, an update matched no row, or a lock wait timed out.
 
 use rowlock_engine::trace::{Cascade, TraceEvent, is_same_version};
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
@@ -11,7 +12,8 @@ use super::{
     Derivation, Effects, PropertyInput, SideEffects, error_class, fatal_error, process, waits,
 };
 
-/// A pattern and its facts.
+/// An explanation of a violation, if one was found: the kind of bug, and the facts of the run that
+/// show it.
 pub(super) type Found = Option<(Pattern, Vec<Fact>)>;
 
 /// A simulated run that violates a property.
@@ -24,9 +26,14 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Gives `found` a pattern if it has none, and adds the facts that its statements do not show.
+    /// Completes the explanation `found`, which was derived from the reads, writes and waits of the
+    /// run. If it names no kind of bug yet, the other causes are tried one after another, such as a
+    /// timeout, a lost reply or a lost lock. It also adds facts that are not visible in the
+    /// statements, such as a cascade of a foreign key. An explanation by a stale read is replaced
+    /// if that read turns out to be irrelevant.
     pub(super) fn complete(&self, found: &mut Derivation) {
-        // A stale read is beside the point if the statement fails whichever rows were read.
+        // A stale read is irrelevant if the statement would have failed regardless of the rows that
+        // were read.
         let refused = self.effects.failure.and_then(|step| self.refusal(step));
         if let Some((pattern, facts)) = refused {
             *found = Derivation::default();
@@ -34,7 +41,7 @@ impl Run<'_> {
             found.cause.facts = facts;
             return;
         }
-        // Nor does a row that was read decide who gets a table lock.
+        // A timeout on a table lock does not depend on the rows that were read either.
         if let Some((_, facts)) = self.timeout()
             && facts.iter().any(|f| waits::is_for_table(self.trace, f))
             && found.cause.pattern.is_some()
@@ -97,13 +104,16 @@ impl Run<'_> {
         }
     }
 
-    /// Explains the failure of a step, if it is due only to when its transaction began to read.
+    /// Explains the failure of a step if the server rejected it only because its transaction had
+    /// started to read before another session's change. That is so if SQLite cannot upgrade a read
+    /// lock, or if InnoDB's snapshot is older than a rebuilt table.
     fn refusal(&self, step: usize) -> Found {
         let upgrade = self.refused_upgrade(step);
         upgrade.or_else(|| self.outdated_snapshot(step))
     }
 
-    /// Explains wrong rows by a [refusal](Self::refusal) after which a process has given up.
+    /// Explains wrong rows at the end of a run by a statement that the server [rejected because of
+    /// an earlier read](Self::refusal) in its transaction, and that its process did not retry.
     fn fatal_refusal(&self) -> Found {
         if !matches!(
             self.input,
@@ -119,7 +129,8 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the step on whose result the property failed.
+    /// Returns the step whose result violated the property: the statement that failed, or else the
+    /// last step of the run if a monitor counted it.
     pub(super) fn decisive(&self) -> Option<usize> {
         let last = self.log.events.len().checked_sub(1);
         let is_counted = |step: &usize| matches!(self.input, PropertyInput::Steps(steps) if steps.contains(step));
@@ -139,7 +150,8 @@ impl Run<'_> {
         found.map(|(session, _)| *session)
     }
 
-    /// Returns whether the process that takes `step` has an effect in that step or a later one.
+    /// Returns whether the violated property has examined `step`, or any later step of the same
+    /// process.
     pub(super) fn has_effect_from(&self, step: usize) -> bool {
         let events = self.log.events;
         self.effects
@@ -171,8 +183,9 @@ impl Run<'_> {
         Some((chain, version.row.as_ref()?))
     }
 
-    /// Finds a row that the query of step `read` saw, although it got a generated key after the row
-    /// that the query `missed`.
+    /// Finds an insert that has overtaken the insert `missed`: it got a higher generated key, but
+    /// the query of step `read` saw it and did not see `missed`. This is how a reader that
+    /// remembers the highest ID skips a row.
     fn overtaking_insert(&self, read: usize, missed: &Change) -> Option<Fact> {
         let log = self.log;
         let number = |key: &[(String, String)]| match key {
@@ -206,7 +219,9 @@ impl Run<'_> {
         })
     }
 
-    /// Finds that the process of `write` knew only a deleted row with the key of the row that it wrote.
+    /// Checks whether `write` changed the wrong row because a primary key was reused. Its process
+    /// had read a row, another process deleted that row, and a new row got the same key. The
+    /// process then wrote to the new row without ever having read it.
     fn reused_key(&self, write: &Write<'_>) -> Option<Fact> {
         let log = self.log;
         let is_own = |step: usize| process(&log.events[step]) == process(&log.events[write.step]);
@@ -215,7 +230,8 @@ impl Run<'_> {
             .iter()
             .find(|w| w.chain == write.chain && w.old.is_none())?;
         let key = log.tables.key(write.table, write.old?);
-        // A row that one transaction deletes and inserts again is still the same thing.
+        // If one transaction deletes a row and inserts it again, it is logically the same row, and
+        // the key is not reused.
         let deleted = log.writes.iter().rfind(|w| {
             (w.table, w.new) == (write.table, None)
                 && w.step < inserted.step
@@ -241,7 +257,8 @@ impl Run<'_> {
         })
     }
 
-    /// Finds the action of a foreign key that changed a row which the property looked at.
+    /// Finds a change that a foreign key made, as by `ON DELETE CASCADE`, to a row that the
+    /// violated property examined or searched for.
     fn cascade(&self) -> Option<Fact> {
         let log = self.log;
         let cascades = &self.side_effects.cascades;
@@ -289,7 +306,9 @@ impl Run<'_> {
         })
     }
 
-    /// Finds an effect whose transaction was committed right after it had failed to get a lock.
+    /// Explains a violation by a partly committed transaction: its last statement failed to get a
+    /// lock, but the client committed anyway. It applies if the property examined one of the
+    /// transaction's earlier writes.
     fn partial_commit(&self) -> Found {
         let events = self.log.events;
         self.effects.writes.iter().find_map(|write| {
@@ -304,7 +323,9 @@ impl Run<'_> {
         })
     }
 
-    /// Finds a statement that its client gave up on, and whose write or lock the property looked at.
+    /// Explains a violation by a statement that the server executed although its client had stopped
+    /// waiting for the reply. It applies if the property examined a write of that statement, or if
+    /// the statement left an advisory lock that causes the violation.
     fn discarded_reply(&self) -> Found {
         self.side_effects.discarded.iter().find_map(|&step| {
             let lock = self.leaked_lock(step);
@@ -314,7 +335,9 @@ impl Run<'_> {
         })
     }
 
-    /// Finds a commit whose reply was lost, before an effect of the same process.
+    /// Explains a violation by a commit that succeeded although its reply was lost, so that the
+    /// client saw an error. It applies if the property examined that step or a later step of the
+    /// same process, such as a retry.
     fn lost_reply(&self) -> Found {
         let committed = self.log.writes.iter().filter(|write| write.is_committed);
         let mut commits = committed.filter_map(|write| {
@@ -375,7 +398,8 @@ impl Run<'_> {
                 })
     }
 
-    /// Returns the last write that took a row out of the condition of the statement in `step`.
+    /// Returns the last write that kept the statement in `step` from matching a row: the row
+    /// satisfied the statement's condition before that write, but not after it.
     fn excluding_write(&self, step: usize) -> Option<&Write<'_>> {
         let log = self.log;
         log.writes.iter().rfind(|write| {
@@ -392,8 +416,9 @@ impl Run<'_> {
         })
     }
 
-    /// Returns whether the property's query finds the row as `write` left it, but not as the statement
-    /// of `step` would have.
+    /// Returns whether the statement of `step`, which matched no row, would have prevented the
+    /// violation if it had matched. That is so if the property's query `sql` finds the row as
+    /// `write` left it, but would not find it as the statement would have changed it.
     fn would_mend(&self, step: usize, write: &Write<'_>, sql: &str) -> bool {
         let log = self.log;
         let intended = log
@@ -424,7 +449,10 @@ impl Run<'_> {
         })
     }
 
-    /// Finds two counted writes to one row, of which the decisive one took no notice of the other.
+    /// Explains a violation by a blind write. A monitor counted two writes of different processes
+    /// to the same row, and the later one, at which the property failed, overwrote the earlier one.
+    /// Its process had not read the row, and its `WHERE` clause does not depend on the changed
+    /// columns.
     fn blind_write(&self) -> Found {
         let log = self.log;
         let step = self.decisive()?;
@@ -439,7 +467,8 @@ impl Run<'_> {
                 && is_own(read.step)
                 && self.image(read).is_some_and(|image| image.0 == later.chain)
         });
-        // A condition on a column that the other process wrote, such as a deadline, is a check.
+        // A write whose condition depends on a changed column, such as a deadline, does check the
+        // row, so it is not blind.
         let is_unconditional = log
             .scans(step, later.table)
             .all(|scan| !earlier.changes(&scan.condition) && !later.changes(&scan.condition));

@@ -1,5 +1,5 @@
-//! Explains a statement that SQLite failed because its connection could not turn a read lock into the
-//! write lock ("File Locking And Concurrency In SQLite Version 3", and `sqlite3_busy_handler`).
+//! Explains a statement that SQLite failed because its connection could not turn a read lock into
+//! the write lock ("File Locking And Concurrency In SQLite Version 3", and `sqlite3_busy_handler`).
 
 use rowlock_model::Outcome;
 use rowlock_model::cause::{Fact, Pattern, UpgradeObstacle};
@@ -24,8 +24,9 @@ fn admits_readers(lock: &LockEntry) -> bool {
 }
 
 impl Run<'_> {
-    /// Explains the failure in step `write`, if that is a write in a transaction that has read, or a
-    /// change of the journal mode.
+    /// Explains the failure in step `write` if SQLite returned `SQLITE_BUSY` or
+    /// `SQLITE_BUSY_SNAPSHOT` at once, without waiting for the busy timeout. That happens to a
+    /// write in a transaction that has already read, and to a change of the journal mode.
     pub(super) fn refused_upgrade(&self, write: usize) -> Found {
         let event = &self.log.events[write];
         let Some(Outcome::Failed(error)) = &event.outcome else {
@@ -43,7 +44,9 @@ impl Run<'_> {
         let journal_mode = self.requested_journal_mode(write);
         let read = match held {
             Some(lock) if is_read_lock(lock) => self.taken(write, lock)?,
-            // A switch that cannot even read would have waited, given a busy timeout.
+            // A change of the journal mode takes its read lock in the same statement. If another
+            // connection had blocked even that, the statement would have waited for the busy
+            // timeout, which is another problem.
             None if journal_mode.is_some() && writer.is_none_or(admits_readers) => {
                 start_of(self.log.events, write)
             }
@@ -68,8 +71,9 @@ impl Run<'_> {
         Some((pattern, vec![fact, Fact::Failed(write)]))
     }
 
-    /// Returns the journal mode that the statement of `step` asks for. In a script, that statement is
-    /// known only if it has paused.
+    /// Returns the journal mode that the statement of `step` sets with `PRAGMA journal_mode`, if it
+    /// does. If the step belongs to a script of several statements, it is known to be at that
+    /// `PRAGMA` only if the script had just paused there.
     fn requested_journal_mode(&self, step: usize) -> Option<String> {
         let events = self.log.events;
         let is_own = |event: &&Event| event.actor == events[step].actor;
@@ -100,7 +104,8 @@ impl Run<'_> {
         let changes = self.log.writes.iter().filter(|write| write.is_committed);
         let mut commits = changes.filter_map(|write| self.end_of_transaction(write.step));
         commits.find(is_other).or_else(|| {
-            // A change of the schema writes no row. It is known if only one step can have committed it.
+            // A change of the schema writes no row. It is known if only one step can have committed
+            // it.
             let may_commit = |step: &usize| {
                 let result = self.result(*step);
                 result.is_some_and(|result| result.columns.is_empty() && &*result.tag != "ROLLBACK")

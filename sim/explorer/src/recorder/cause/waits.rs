@@ -33,7 +33,8 @@ pub(super) fn deadlock(trace: &Trace, log: &Accesses<'_>, victim: usize) -> Deri
     let Some(mut facts) = facts.collect::<Option<Vec<Fact>>>() else {
         return found;
     };
-    // If the lock is unknown, as for a duplicate key, one of the blocker's writes took it.
+    // If the server does not list the blocking lock, as for a duplicate key, one of the blocker's
+    // writes must have taken it, so the report shows all of them.
     for (fact, next) in facts.iter().zip(facts.iter().cycle().skip(1)) {
         if let (Fact::Waits { held: None, .. }, Fact::Waits { step, .. }) = (fact, next) {
             found.steps.extend(log.earlier_writes(*step));
@@ -50,7 +51,8 @@ pub(super) fn deadlock(trace: &Trace, log: &Accesses<'_>, victim: usize) -> Deri
 pub(super) fn is_in_cycle(trace: &Trace, events: &[Event], step: usize) -> bool {
     let mut sessions = trace.sessions.iter();
     let own = sessions.find(|(_, label)| **label == *events[step].actor);
-    // The states of a real server end with the cycle, which the step itself may have closed.
+    // Check the states both before and after the step. On a real server, the last recorded state
+    // contains the cycle, which the step itself may have closed.
     let mut states = trace.states.iter().take(step + 2).rev().take(2);
     own.is_some_and(|(session, _)| {
         states.any(|state| !wait_cycle_through(&state.waits, *session).is_empty())
@@ -64,8 +66,8 @@ fn cycle_pattern(state: &ServerState, cycle: &[&WaitEdge]) -> Pattern {
         range.is_some_and(|range| range.is_insert_intention)
     };
     let is_upgrade = |edge: &&WaitEdge| match contested(state, edge) {
-        // A schema change often holds a weak lock on its table, which matters only if the blocker wants
-        // that table too.
+        // A schema change often holds a weak lock on its table, which matters only if the blocker
+        // wants that table too.
         Some(wanted) if TableLockMode::of(wanted).is_some() => state
             .request(edge.blocker)
             .is_some_and(|theirs| theirs.is_on_object_of(wanted)),
@@ -83,7 +85,8 @@ fn cycle_pattern(state: &ServerState, cycle: &[&WaitEdge]) -> Pattern {
     }
 }
 
-/// Returns whether a session waits behind a request for a table lock, and not for a lock that is held.
+/// Returns whether a session waits behind a request for a table lock, and not for a lock that is
+/// held.
 pub(super) fn is_queued(state: &ServerState, edge: &WaitEdge) -> bool {
     let ahead = state.table_request_ahead(edge.waiter, edge.blocker);
     ahead.is_some()
@@ -95,8 +98,9 @@ pub(super) fn is_for_table(trace: &Trace, fact: &Fact) -> bool {
     wanted.and_then(TableLockMode::of).is_some()
 }
 
-/// Explains a deadlock that no state shows. PostgreSQL fails a request at once if it conflicts with a lock
-/// of a session that waits for the requester on the same object (`JoinWaitQueue` in `proc.c`).
+/// Explains a deadlock on a table lock whose cycle of waits appears in no recorded state, because
+/// the victim never waited. PostgreSQL fails a request at once if it conflicts with a lock of a
+/// session that waits for the requester on the same object (`JoinWaitQueue` in `proc.c`).
 fn refused_table_upgrade(
     trace: &Trace,
     events: &[Event],
@@ -160,13 +164,15 @@ pub(super) fn last_step(
     events.get(..before)?.iter().rposition(executes)
 }
 
-/// Describes an edge of the state with index `at`.
+/// Describes one wait in the state with index `at`: which session waits for which, the step in
+/// which it began to wait, and, if known, the blocking lock and the step that took it.
 pub(super) fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) -> Option<Fact> {
     let last_step = |session, before| last_step(trace, events, session, before);
     let state = &trace.states[at];
     let held = contested(state, edge).and_then(|wanted| {
         let lock = held(state, edge.blocker, wanted)?;
-        // A row or a table may first have been locked in a weaker mode, as by the check of a foreign key.
+        // A row or a table may first have been locked in a weaker mode, as by the check of a
+        // foreign key.
         let entry = &state.locks[lock];
         let has_modes =
             entry.kind == "row" || entry.range.is_some() || TableLockMode::of(entry).is_some();
@@ -177,7 +183,8 @@ pub(super) fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) 
         let without = trace.states[..at]
             .iter()
             .rposition(|state| !has_lock(state))?;
-        // A lock can be granted in the step of the session that releases it.
+        // A lock can be granted during the step of the session that releases it, so use the
+        // blocker's own last step up to then.
         let step = last_step(edge.blocker, without + 1)?;
         Some((step, lock))
     });
@@ -190,14 +197,16 @@ pub(super) fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) 
     })
 }
 
-/// Returns an entry for the object that a waiter is after.
+/// Returns a lock entry that identifies the object which the waiting session of `edge` wants to
+/// lock. That is normally its own request. On PostgreSQL, a wait for a row appears as a wait for a
+/// transaction ID, so the row is looked up among the waiter's other locks.
 fn contested<'a>(state: &'a ServerState, edge: &WaitEdge) -> Option<&'a LockEntry> {
     let wanted = state.request(edge.waiter)?;
     if wanted.kind != "transactionid" {
         return Some(wanted);
     }
-    // PostgreSQL waits for the transaction that has locked a row, and meanwhile holds the row's tuple
-    // lock unless it has locked the row itself.
+    // PostgreSQL waits for the transaction that has locked a row, and meanwhile holds the row's
+    // tuple lock unless it has locked the row itself.
     let own = state
         .locks
         .iter()
@@ -215,7 +224,9 @@ fn can_block(lock: &LockEntry) -> bool {
     lock.is_granted && lock.mode != "SIReadLock"
 }
 
-/// Returns the index of a lock that a session holds on the part of an object that `wanted` is for.
+/// Returns the index in `state.locks` of a lock that `session` holds and that overlaps `wanted`. It
+/// must be on the same object and, for an InnoDB index, on the same part of it: the record, or the
+/// gap before it. For a table lock, its mode must conflict.
 fn held(state: &ServerState, session: SessionId, wanted: &LockEntry) -> Option<usize> {
     state.locks.iter().rposition(|lock| {
         let overlaps = match (&wanted.range, &lock.range) {

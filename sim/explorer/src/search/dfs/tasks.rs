@@ -14,11 +14,13 @@ use crate::state::global::{GlobalMark, PathAbort};
 use crate::state::learned::Counters;
 use crate::state::visited::Visited;
 
-/// The link from a search to the other threads of its round.
+/// One thread's link to the other threads of a parallel search. It lasts for one *round*, which is
+/// one attempt to explore the whole state space.
 pub(super) struct Member {
     round: Arc<Round>,
     id: usize,
-    /// The thread's assumptions after its last step.
+    /// A summary of what the thread had learned after its last step. A change shows that a step has
+    /// revealed something that the other threads must learn too.
     knowledge: Knowledge,
     /// The fingerprints of the states on the stack.
     fingerprints: Vec<u128>,
@@ -54,17 +56,22 @@ impl Frame {
 }
 
 impl Search<'_> {
-    /// Searches alone, only to publish what the first states reveal.
+    /// Runs the search on this thread alone and discards its result. The only purpose is to publish
+    /// the paths on which the search learns something about the program, so that the threads of the
+    /// next round start with that knowledge.
     pub(crate) fn scout(mut self, round: &Arc<Round>) {
         self.join(round);
         // A violation or an error recurs in the next round.
         let _ = self.run(&mut |_| ControlFlow::Continue(()));
     }
 
-    /// Explores tasks until none is left, and checks that the discoveries of the other threads leave
-    /// the assumptions of this one intact. Returns `None` if this thread got no task.
+    /// Explores the tasks of a parallel search until none is left. It then replays the paths on
+    /// which the other threads have learned something, and fails with a restart if that invalidates
+    /// an assumption of this thread. Returns `None` if this thread got no task, or if the round has
+    /// ended early.
     ///
-    /// `discoveries` is the thread's count of them from before its explorer was created.
+    /// `discoveries` is the value that `discovery::count` had on this thread before its explorer
+    /// was created. The facts that were counted until then belong to earlier work.
     pub(crate) fn work(
         mut self,
         round: &Arc<Round>,
@@ -77,7 +84,8 @@ impl Search<'_> {
         let root = self.begin();
         self.replay_discoveries(&round.earlier)?;
         if let Some(reducer) = &mut self.reducer {
-            // This only updates the rules, because nothing has been explored yet.
+            // This only updates the reducer's assumptions. A request to restart can be ignored,
+            // because nothing has been explored yet.
             let _ = reducer.check_assumptions(self.global);
         }
         self.rules_version = self.global.rules_version();
@@ -138,7 +146,8 @@ impl Search<'_> {
             }
         };
         if let Err(Stop::Abort(PathAbort::Unsupported(_))) = explored {
-            // The step may only have lacked data that the server tracks from now on.
+            // The step may have failed only because it needed data that the server did not track
+            // yet. The server tracks it from now on, so that case is a restart and not a failure.
             self.check_assumptions()?;
         }
         explored?;
@@ -172,7 +181,9 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Notes that the current state is at this depth of the stack.
+    /// Stores the fingerprint of the current state for this depth of the stack. If that frame is
+    /// handed over, the receiving thread uses the fingerprint to verify that it has reached the
+    /// same state.
     fn record_fingerprint(&mut self, depth: usize) {
         if let Some(member) = &mut self.member {
             member.fingerprints.resize(depth, 0);
@@ -180,8 +191,10 @@ impl Search<'_> {
         }
     }
 
-    /// Called after each step. Publishes the step's path if it has revealed something, and hands over
-    /// work if another thread needs some. `may_continue` is false if the step ends the round.
+    /// Called after each step of a parallel search. If the step has revealed a new fact about the
+    /// program, its path is published so that the other threads can learn that fact. If another
+    /// thread needs work, a part of this thread's stack is handed over. `may_continue` is false if
+    /// the step has failed or requires a restart, in which case the path is always published.
     #[inline(never)]
     pub(super) fn cooperate(&mut self, may_continue: bool) {
         let Some(member) = &mut self.member else {
@@ -205,8 +218,9 @@ impl Search<'_> {
         }
     }
 
-    /// Turns the remaining choices of the lowest frame that has any into a task. The top frame is
-    /// never handed over, so that every task makes progress.
+    /// Hands over work to the other threads: the unexplored choices of the stack frame that is
+    /// closest to the root and has any become a new task. The top frame is never handed over, so
+    /// that this thread keeps some work and every task makes progress.
     fn hand_over(&mut self) {
         let has_choices = |pair: &[Frame]| pair[0].next < pair[1].choices;
         let (Some(at), Some(member)) = (self.stack.windows(2).position(has_choices), &self.member)
@@ -231,8 +245,9 @@ impl Search<'_> {
         self.stack[at].next = self.stack[at + 1].choices;
     }
 
-    /// Learns what the search learned on each of `paths`, and returns to the initial state. Returns
-    /// whether none of them has diverged.
+    /// Replays each of `paths`, so that this explorer learns the facts that another one learned on
+    /// them, and then returns to the initial state. Returns false if some path could not be
+    /// followed because one of its steps was not enabled.
     pub(crate) fn replay_discoveries(&mut self, paths: &[Path]) -> Result<bool, Ending> {
         self.reset_result();
         let counts = self.global.counters;
@@ -255,8 +270,9 @@ impl Search<'_> {
         result
     }
 
-    /// Takes and undoes each step that a process can take. A reduction may have done the same in this
-    /// state, and learned something from it.
+    /// Executes and undoes each step that a process can take in the current state. The thread that
+    /// published the path may have tried these steps for a reduction and learned something from
+    /// them, which this thread must learn too.
     fn try_steps(&mut self) {
         let mut choices = Vec::new();
         self.global.choices(&mut choices);
@@ -281,8 +297,9 @@ impl Search<'_> {
         matches!(replayed, Ok(Replayed::Violated))
     }
 
-    /// Moves to the end of `path`, starting from the part that it shares with the previous one. Each
-    /// step gets a frame without choices, and each state is checked as the search would check it.
+    /// Brings the global state to the end of `path`. The prefix that `path` shares with the
+    /// previously replayed path is not executed again. Each step gets a stack frame without
+    /// choices, and the properties are checked in each state as in the search.
     fn replay(&mut self, path: &[Step]) -> Result<Replayed, Stop> {
         let is_same = |(frame, step): &(&Frame, &Step)| {
             frame.taken == Some(step.choice) && frame.merged == step.merged
@@ -331,8 +348,9 @@ impl Search<'_> {
         Ok(Replayed::Completed)
     }
 
-    /// Empties the list of choices, and applies `choice` if it was among them. A clock advance is
-    /// valid even if it is not listed, which depends on the deadlines that are known.
+    /// Applies `choice` if it is in the list of enabled choices, clears that list, and returns
+    /// whether the choice was applied. A clock advance is always applied, because the advances that
+    /// are listed depend on which deadlines this thread has learned of so far.
     fn apply_if_listed(&mut self, choice: Choice) -> Result<bool, PathAbort> {
         let is_listed = matches!(choice, Choice::Advance(_)) || self.choices.contains(&choice);
         self.choices.clear();

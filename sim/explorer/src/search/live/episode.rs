@@ -1,6 +1,7 @@
-//! Runs one episode: picks each step at random, adds the jobs, and injects the fault.
+//! Runs one *episode* of the live mode, which consists of a few jobs and at most one fault. It
+//! picks each step at random, adds the jobs, and injects the fault.
 //!
-//! Whatever happens while no step is enabled is in `waiting`.
+//! The module `waiting` decides what happens while no step is enabled.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,8 +29,9 @@ use crate::state::trie::Action;
 /// The time after which a worker that has ended starts again, as under a process manager.
 const RESTART_DELAY: i64 = SECOND;
 
-/// The number of steps after which time passes although the workers have not slept, at first and
-/// from then on. Some poll without ever sleeping.
+/// The number of consecutive steps after which the clock advances although the workers have not
+/// slept. Some workers poll without ever sleeping, and time would otherwise never pass. The first
+/// value applies normally, and the second once the workers have been found to poll like that.
 const BUSY_STEPS: (usize, usize) = (500, 20);
 
 /// The greatest number of the point at which a statement is preempted.
@@ -38,17 +40,19 @@ const PREEMPTION_POINT_MAX: usize = 8;
 /// How an episode ends, unless a step violates a property.
 pub(super) enum Outcome {
     Done,
-    /// This condition for the end is never met, and nothing more happens from this point on.
+    /// The end condition with this name is never met, typically because a job was lost. The `Quiet`
+    /// value is the point of the run after which nothing relevant happened.
     Lost(Quiet, Property),
     /// The process that adds the jobs does not finish.
     Blocked,
     /// A program cannot be run any further.
     CutOff,
-    /// It has reached the limit on its steps.
+    /// The episode has reached the maximum number of steps.
     TooLong,
 }
 
-/// A pause or a slow reply that has not ended.
+/// An injected delay that is still in progress: either a worker is paused, or the reply to its
+/// statement is held back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay {
     pub(super) process: usize,
@@ -61,19 +65,24 @@ pub(super) struct Delay {
 pub(super) struct InjectedFault {
     pub(super) fault: Fault,
     pub(super) process: usize,
-    /// The index in the path of the first step that it affects.
+    /// The index in the path of the first step that the fault affects.
     pub(super) step: usize,
-    /// The index of the step at its place, if that came before.
+    /// The index in the path of the statement or event at which the fault was aimed, if that step
+    /// was executed just before the fault. It is `None` if the fault came first.
     pub(super) after: Option<usize>,
-    /// The time at which it fell, and that at which a delay ended.
+    /// The server's time at which the fault was injected, and the time at which it ended if it is a
+    /// pause or a slow reply that is over. Both are in microseconds.
     pub(super) period: (i64, Option<i64>),
-    /// The time of the last event of another worker during a delay.
+    /// If the fault is a pause or a slow reply, the time at which a worker last reported an event
+    /// during it.
     last_event: Option<i64>,
 }
 
 impl InjectedFault {
-    /// Returns a much shorter length that may do for a delay in a run that ends at `end_micros`: one
-    /// that just outlasts what the others did meanwhile.
+    /// Proposes a shorter length for a pause or a slow reply, in order to simplify a counterexample
+    /// that ends at `end_micros`. The proposal lasts until 10 seconds after the last event that a
+    /// worker reported during the delay, or is `SETTLING` if there was no such event. Returns
+    /// `None` for other faults, and unless the proposal is less than half of the actual length.
     pub(super) fn shorter_length(&self, end_micros: i64) -> Option<i64> {
         let (since, until) = self.period;
         let needed = self
@@ -97,31 +106,37 @@ pub(super) struct Deployment {
     is_busy: bool,
     /// How often each event has been reported.
     events: BTreeMap<Arc<str>, u32>,
-    /// The site of the last statement of each connection.
+    /// For each connection, the digest that identifies the text of its last statement.
     last_sites: BTreeMap<usize, u64>,
     pub(super) injected_faults: Vec<InjectedFault>,
     /// The index in the path of each step in which a worker has committed changes.
     pub(super) commits: BTreeSet<usize>,
-    /// The most by which a timer has been late, in microseconds.
+    /// The longest time by which a worker's timer has fired after it was due, in microseconds.
     pub(super) lateness: i64,
-    /// Whether timers have been later than the bounds allow, in order to reach a distant time.
+    /// Whether a timer has fired later than the maximum delay allows, which is done to reach a
+    /// distant time in few steps. A violation after that is not reported, because the lateness may
+    /// have caused it.
     pub(super) exceeds_bounds: bool,
-    /// The time from the last job, event or fault to the first timer that the last episode did not
-    /// wait for, in microseconds. `None` if no timer was left.
+    /// How far ahead the last episode has looked, in microseconds: the time from its last job,
+    /// event or fault to the first timer that it did not wait for. It is `None` if no timer was
+    /// left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
     inserts: InsertTracker,
 }
 
-/// The statistics of a series, and the places for faults that its episodes have found.
+/// The statistics of a series of episodes, and the statements and events that were seen in them, at
+/// which later episodes can inject faults.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) counts: LiveCounts,
     pub(super) places: BTreeSet<Place>,
     pub(super) steps: u64,
-    /// The [`Deployment::idle_micros`] of the episode that waits the longest.
+    /// For how long the workers kept running after their last job in the episode that waits the
+    /// longest, in microseconds. See [`Deployment::idle_micros`].
     pub(super) idle_micros: Option<i64>,
-    /// A property whose violation was not reported, because the run had exceeded the bounds.
+    /// A property whose violation was not reported, because timers had fired later than the maximum
+    /// delay allows, which may have caused it.
     pub(super) discarded: Option<Property>,
     /// The first error of invalid SQL, with the label of the worker that got it.
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
@@ -141,13 +156,14 @@ pub(super) struct Episode<'a> {
     /// When the last job arrived, or the episode began.
     pub(super) last_arrival: i64,
     pub(super) delay: Option<Delay>,
-    /// The fault, until it falls.
+    /// The fault that is planned for this episode, or `None` once it has been injected.
     fault: Option<Fault>,
     sampler: Sampler,
 }
 
 impl Deployment {
-    /// Returns the deployment of processes that are all about to start.
+    /// Returns the initial bookkeeping for processes that have not started yet. All workers are due
+    /// to start at once.
     pub(super) fn new(global: &GlobalState, checks: &PropertyChecker) -> Deployment {
         let mut inserts = InsertTracker::default();
         for property in &checks.properties {
@@ -170,7 +186,8 @@ impl Deployment {
     }
 }
 
-/// Returns the step in which a process begins to add the next job, if it is ready to.
+/// Returns the step with which `process` begins to add the next job, or `None` if it is not the
+/// process that adds jobs or is still adding the previous one.
 fn job_step(global: &GlobalState, process: usize) -> Option<Choice> {
     global.local_step(process, |action| matches!(action, ClientAction::Enqueue(_)))
 }
@@ -216,7 +233,9 @@ impl<'a> Episode<'a> {
             }
             let mut enabled = self.enabled();
             let has_steps = !enabled.is_empty();
-            // A worker that makes up for missed polls waits after each, as if it slept.
+            // After a pause, a fixed-rate timer fires once for each missed tick, so a worker can
+            // poll hundreds of times without sleeping. Such a worker may take only one step between
+            // two waits, as if it slept.
             enabled.retain(|choice| {
                 let process = self.global.process_of(*choice);
                 !process.is_some_and(|worker| {
@@ -260,7 +279,8 @@ impl<'a> Episode<'a> {
             && self.global.node(process).is_repeating()
     }
 
-    /// Returns whether a process takes no step, not even for a timer.
+    /// Returns whether a process is currently stopped by an injected pause. It then takes no step,
+    /// and its timers do not fire.
     pub(super) fn is_paused(&self, process: usize) -> bool {
         let is_pause = self.plan.fault.is_some_and(|f| f.kind == FaultKind::Pause);
         is_pause && self.delay.is_some_and(|delay| delay.process == process)
@@ -285,12 +305,14 @@ impl<'a> Episode<'a> {
         enabled
     }
 
-    /// Takes an enabled step, with the fault or the job that is aimed at it.
+    /// Executes an enabled step. If the episode's fault is aimed at this step, the fault is
+    /// injected. If the next job is planned to arrive during this statement, the job is added.
     fn take(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let process = self.global.process_of(choice);
         let Some(process) = process.filter(|process| self.is_worker(*process)) else {
             self.apply(choice)?;
-            // The job that has just been added may be done before anyone waits.
+            // Check the end conditions now. The workers may finish the new job before the next
+            // wait, and it would then go unnoticed that the conditions were unmet.
             return self.check_end();
         };
         let Some(site) = places::site(self.global, choice) else {
@@ -318,7 +340,8 @@ impl<'a> Episode<'a> {
         Ok(())
     }
 
-    /// Counts a statement toward the arrival of the next job, and returns whether that is now.
+    /// Counts one statement of a worker, for a job that is planned to arrive after a certain number
+    /// of statements. Returns whether the job must arrive during this statement.
     fn count_statement(&mut self) -> bool {
         let is_possible = self.deployment.is_ready && self.can_add_job();
         match self.arrivals.front_mut().filter(|_| is_possible) {
@@ -331,7 +354,9 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Returns whether another reply or a notification could reach a worker before the reply to `choice`.
+    /// Returns whether a worker is waiting for another reply or for a notification besides the
+    /// reply to the statement of `choice`. Holding back that reply can then change the order of the
+    /// worker's inputs.
     fn has_other_input(&self, process: usize, choice: Choice) -> bool {
         self.global.node(process).pending.iter().any(|pending| {
             matches!(pending.action, Action::Run(..) | Action::Notified(_))
@@ -356,8 +381,9 @@ impl<'a> Episode<'a> {
         others.any(|other| self.global.is_active(other))
     }
 
-    /// Applies a step of a worker. Three times in ten, it stops in the middle of a statement if another
-    /// process could run there.
+    /// Applies a step of a worker. If the episode allows preemptions and another process is ready
+    /// to run, then with a probability of 3 in 10 the statement is paused at a random point in its
+    /// execution.
     fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
         let may_preempt = self.plan.is_disorderly
             && self.bounds.preemptions > 0
@@ -380,7 +406,9 @@ impl<'a> Episode<'a> {
         producer.is_some_and(|producer| job_step(self.global, producer).is_some())
     }
 
-    /// Adds the next job, as far as that is possible without waiting.
+    /// Starts to add the next job, and executes the steps of the process that adds it until that
+    /// process finishes or has to wait. If an external command adds the jobs, only its first step
+    /// is executed here.
     pub(super) fn add_job(&mut self) -> Result<(), PathAbort> {
         let Some(producer) = self.deployment.producer else {
             return Ok(());
@@ -404,7 +432,9 @@ impl<'a> Episode<'a> {
         Ok(())
     }
 
-    /// Returns the fault if it falls at a step. In an episode without one, learns the step's place.
+    /// Returns the episode's fault if it must be injected at the step `choice`. `site` identifies
+    /// the statement or event of that step. In an episode that has no fault, the step is instead
+    /// recorded as a place at which later episodes can inject one.
     fn fault_at(
         &mut self,
         process: usize,
@@ -431,8 +461,10 @@ impl<'a> Episode<'a> {
             previous,
             kind: places::kind(self.global, choice),
         };
-        // Without a producer, nothing else tells the start of a worker from its work. A fault
-        // after the read that finds the first job is like one before the next write or event.
+        // If no process adds jobs, the start-up of a worker cannot be distinguished from its work
+        // until the first write or event, so earlier steps are not recorded as places. That loses
+        // nothing: a fault after the read that finds the first job is equivalent to one before the
+        // next write or event.
         let is_starting = self.deployment.producer.is_none()
             && self.deployment.commits.is_empty()
             && self.deployment.events.is_empty()
@@ -458,9 +490,9 @@ impl<'a> Episode<'a> {
         self.fault.take()
     }
 
-    /// Returns the sessions on which a worker depends at its next step: the `connection` of that step,
-    /// and those that listen for notifications or hold a transaction or a lock, such as an idle session
-    /// that guards the current job.
+    /// Returns the sessions on which a worker depends at its next step: the `connection` of that
+    /// step, and those that listen for notifications or hold a transaction or a lock, such as an
+    /// idle session that guards the current job.
     fn sessions_in_use(&self, process: usize, connection: Option<usize>) -> Vec<SessionId> {
         let global = &*self.global;
         let holds_resources = |at| !global.db.held_resources(global.server_id(at)).is_empty();
@@ -551,7 +583,12 @@ impl<'a> Episode<'a> {
         self.waiting.note_disturbance(now);
     }
 
-    /// Ends the delay of another process in `cases` out of four, if `cause` is what may end it.
+    /// Possibly ends the pause or the slow reply of another worker early, because `process` has
+    /// just reported an event or committed a write, as `cause` says. The delayed worker then
+    /// resumes while `process` is in the middle of a job.
+    ///
+    /// This happens with a probability of `cases` in 4, and only if the fault was planned to end on
+    /// this kind of step and has lasted for more than 100 ms.
     fn may_end_delay(&mut self, process: usize, cause: Wakener, cases: usize) {
         let is_wakener = self.plan.fault.is_some_and(|fault| fault.wakener == cause);
         let has_lasted = |delay: Delay| self.now() - delay.since > 100 * MILLISECOND;
@@ -563,8 +600,8 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Follows the inserts of a worker's last step. If that step has committed, counts the properties that
-    /// read the new rows.
+    /// Tracks the rows that the last step of a worker has inserted. Once such an insert is
+    /// committed, each property whose query reads that table is recorded as exercised.
     fn count_inserted_rows(&mut self, process: usize, has_written: bool) {
         let global = &*self.global;
         let Some(connection) = global.effects.session.map(usize::from) else {
@@ -588,7 +625,9 @@ impl<'a> Episode<'a> {
         counted.extend(inserts.end_step(connection, has_written, has_transaction));
     }
 
-    /// Applies a choice, checks the invariants, and accounts for its effects.
+    /// Applies a choice and checks the invariants. For a step of a worker, it also records the
+    /// commits and events, which show whether jobs are being handled and determine when the episode
+    /// ends.
     pub(super) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let process = self.global.process_of(choice);
         let event = match self.global.action_of(choice) {
@@ -653,7 +692,8 @@ impl<'a> Episode<'a> {
         Ok(())
     }
 
-    /// Returns whether a worker other than `process` has a statement under way or a transaction open.
+    /// Returns whether a worker other than `process` has a statement under way or a transaction
+    /// open.
     fn has_rival(&self, process: usize) -> bool {
         let connections = self.global.state.connections.iter().enumerate();
         let owners = connections.map(|(at, conn)| (at, usize::from(conn.process)));
@@ -681,7 +721,9 @@ impl<'a> Episode<'a> {
         self.may_end_delay(process, Wakener::Event, if count > 1 { 3 } else { 1 });
     }
 
-    /// Records the effect of the last choice on a worker: an idle timer, an error, a start or an end.
+    /// Updates the bookkeeping for a worker after its step `choice`. It records the first error
+    /// caused by invalid SQL, counts a timer that had no effect, and schedules a restart if the
+    /// worker has crashed or exited.
     fn track_instance(&mut self, process: usize, choice: Choice) {
         let global = &*self.global;
         let error = global.effects.response.as_ref().and_then(|r| r.error());

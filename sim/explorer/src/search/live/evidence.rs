@@ -1,28 +1,37 @@
-//! Tells the events that show work on a job from those that a worker reports anyway, such as `ready`
-//! or a heartbeat.
+//! Distinguishes the events that show work on a job from those that a worker reports anyway, such
+//! as `ready` or a heartbeat. An event is a line of text that a worker reports. A check in which no
+//! job was handled proves nothing, so it must not pass because of the latter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How often jobs can explain the same event. A heartbeat may be reported forever.
+/// How often the same event can be reported and still count as work on a job. An event that is
+/// repeated more often is assumed to be a heartbeat, which a worker reports forever.
 pub(super) const REPETITIONS_MAX: u32 = 8;
 
-/// The signs that the workers have handled jobs since they first started.
+/// Counts the events which show that the workers have handled jobs, as opposed to start-up messages
+/// and heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
-    /// Whether a job has arrived, or the jobs are those of the setup.
+    /// Whether there has been any job to handle. That is so once a job was added, or from the start
+    /// if the setup provides the jobs.
     pub(super) has_jobs: bool,
-    /// The workers that have been started again, and so repeat the events of their start.
+    /// The workers that have been restarted. They report their start-up events again, which must
+    /// not count as work.
     pub(super) restarted: BTreeSet<usize>,
-    /// The [sites](super::places::site) of the events before the first job.
+    /// The [digests](super::places::site) of the events that were reported before the first job
+    /// arrived. These are start-up events.
     early_sites: BTreeSet<u64>,
-    /// The lines that need no job: those before the first one, and those that go on after the last.
+    /// The texts of the events that do not show work on a job: those that were reported before the
+    /// first job, and those that keep being repeated although no new job arrives.
     idle_lines: BTreeSet<Arc<str>>,
-    /// How often each other line has been reported.
+    /// How often each event that shows work on a job has been reported, by its text.
     work_lines: BTreeMap<Arc<str>, u64>,
-    /// The sum of those counts.
+    /// The total number of events that show work on a job, which is the sum of the counts in
+    /// `work_lines`.
     work_events: u64,
-    /// How often each line has been reported since the last job arrived, if one has.
+    /// How often the text of each event has been reported since the last job arrived, or `None`
+    /// before the first job.
     recent_lines: Option<BTreeMap<Arc<str>, u32>>,
     /// Whether a worker has committed changes since the first job.
     has_written: bool,
@@ -38,7 +47,8 @@ impl Evidence {
         self.has_written |= self.has_jobs;
     }
 
-    /// Notes an event that no property counts.
+    /// Records an event that no property counts, and decides whether it shows work on a job. `line`
+    /// is its text, and `site` is a digest that ignores the variable parts of that text.
     pub(super) fn note_event(&mut self, process: usize, line: &Arc<str>, site: u64) {
         let repetitions = self.recent_lines.as_mut().map_or(0, |recent| {
             let count = recent.entry(Arc::clone(line)).or_default();
@@ -52,7 +62,8 @@ impl Evidence {
             self.idle_lines.insert(Arc::clone(line));
             self.work_events -= self.work_lines.remove(line).unwrap_or_default();
         }
-        // The line of a start may differ each time, by the ID of the process for example.
+        // A start-up event is recognized by its digest, because its text may differ each time, for
+        // example in a process ID.
         let is_start = self.restarted.contains(&process) && self.early_sites.contains(&site);
         if !is_start && !self.idle_lines.contains(line) {
             *self.work_lines.entry(Arc::clone(line)).or_default() += 1;
@@ -60,7 +71,9 @@ impl Evidence {
         }
     }
 
-    /// Returns the number of events that show work. It falls when a line turns out to need no job.
+    /// Returns the number of events that show work on a job, or 0 if no worker has committed a
+    /// change since the first job. The number can decrease, because an event may later turn out to
+    /// be a heartbeat.
     pub(super) fn events(&self) -> u64 {
         if self.has_written {
             self.work_events

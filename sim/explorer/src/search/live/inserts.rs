@@ -1,5 +1,6 @@
-//! Finds the committed inserts into the tables that properties read. Such a row shows work on a job as an
-//! event does. An example is a row in a table of deliveries.
+//! Finds the committed inserts into the tables that the queries of properties read. Such a row
+//! shows that a worker has handled a job, and so that the property was exercised. An example is a
+//! row in a table of deliveries.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use rowlock_model::{Dialect, QueryResult};
 /// Follows the inserts of the workers until their transactions end.
 #[derive(Debug, Default)]
 pub(super) struct InsertTracker {
-    /// The names of the properties that read each table, until an insert into that table is committed.
+    /// For each table, the names of the properties whose queries read it. A table is removed once
+    /// an insert into it has been committed.
     readers: BTreeMap<String, Vec<String>>,
     /// For each connection whose open transaction has written, the tables of its inserts.
     open: BTreeMap<usize, PendingWrites<String>>,
@@ -24,8 +26,11 @@ impl InsertTracker {
         }
     }
 
-    /// Records a request, given the results of its statements that have succeeded. If one of them
-    /// commits, as in `COMMIT; BEGIN`, returns the result of [`commit`](Self::commit) at that point.
+    /// Records the inserts of one request to the server. `sql` may contain several statements, and
+    /// `results` has the results of those that succeeded.
+    ///
+    /// If a statement commits the transaction, as in `COMMIT; BEGIN`, returns the names of the
+    /// properties that read a table which thereby gets its first committed insert.
     pub(super) fn record(
         &mut self,
         connection: usize,
@@ -63,8 +68,8 @@ impl InsertTracker {
         properties
     }
 
-    /// Records a commit, and returns the names of the properties that read a table which thereby gets its
-    /// first new row.
+    /// Records a commit, and returns the names of the properties that read a table which thereby
+    /// gets its first new row.
     fn commit(&mut self, connection: usize) -> Vec<String> {
         let tables = self.open.remove(&connection).unwrap_or_default().end();
         self.take_readers(&tables)
@@ -76,11 +81,14 @@ impl InsertTracker {
         readers.flatten().collect()
     }
 
-    /// Ends a step of a connection, and returns the result of [`commit`](Self::commit) if the step has
-    /// committed. Forgets the transactions that have ended otherwise, as after a deadlock or a crash.
+    /// Called after each step of a connection. If the step has committed a transaction, returns the
+    /// names of the properties that read a table which thereby gets its first committed insert. It
+    /// also discards the inserts of transactions that have ended without a commit, as after a
+    /// deadlock or a crash.
     ///
-    /// `has_written` tells whether the server's count of writes has risen. That alone is no commit: in
-    /// MySQL, an update that changes nothing counts as a write before its transaction ends.
+    /// `has_written` says whether the server's count of writes has increased in the step. That
+    /// alone does not prove a commit: in MySQL, an update that changes nothing counts as a write
+    /// before its transaction ends.
     pub(super) fn end_step(
         &mut self,
         connection: usize,

@@ -1,12 +1,16 @@
-//! The live mode, which runs workers that never exit through a series of random episodes.
+//! The live mode, which tests workers that never exit with random schedules.
 //!
-//! It is simulation testing in the manner of FoundationDB (Zhou et al., SIGMOD 2021, section 4). No
-//! state is remembered and nothing is undone, so the programs start once and handle many jobs.
+//! An *episode* consists of a few jobs and at most one fault, and lasts until the jobs are done. A
+//! *series* is a sequence of episodes that the same running workers handle.
 //!
-//! * `plan` draws the jobs and the fault of an episode, aimed at one of the `places`.
+//! This is simulation testing in the manner of FoundationDB (Zhou et al., SIGMOD 2021, section 4).
+//! No state is remembered and nothing is undone, so the programs start once and handle many jobs.
+//!
+//! * `plan` draws the jobs and the fault of an episode. `places` lists the statements and events at
+//!   which a fault can be injected.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
-//! * `evidence` decides which events show that jobs are handled.
-//! * `story` says what happened in a counterexample.
+//! * `evidence` and `inserts` decide which events and rows show that jobs are handled.
+//! * `story` describes what happened in a counterexample.
 
 mod episode;
 mod evidence;
@@ -34,32 +38,39 @@ use crate::progress::{OnProgress, Progress};
 use crate::property::check::PropertyKind;
 use crate::state::global::{GlobalMark, PathAbort};
 
-/// The numbers of earlier episodes with which a failing one is tried again, if it passes alone.
+/// How many of the preceding episodes are kept when a counterexample is shrunk. If the failing
+/// episode does not fail on its own, it is run again after the last 1, 2 and then 4 episodes before
+/// it.
 const EARLIER_EPISODES: [usize; 3] = [1, 2, 4];
 
-/// By how much each start from the setup is later than the one before, in microseconds. Another time
-/// gives the programs other seeds, and their runs histories of their own.
+/// How much later the simulated clock begins each time that the workers start again from the setup,
+/// in microseconds. A different start time gives the programs different random seeds, and keeps
+/// their new runs apart from the recordings of earlier ones.
 const START_OFFSET: i64 = 100 * MILLISECOND;
 
-/// A sequence of episodes that is independent of all others.
+/// An independent part of a check of workers that never exit. It is a sequence of random
+/// *episodes*, each of which consists of a few jobs and at most one fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     /// The seed of the check.
     pub seed: u64,
-    /// The number of the series in its check.
+    /// The number that distinguishes this series from the others of the same check. Together with
+    /// the seed, it determines the random choices.
     pub number: u32,
     /// The number of its episodes.
     pub episodes: u32,
 }
 
 impl Explorer {
-    /// Runs a series of episodes of the processes, some of which must be
-    /// [live](crate::ProcessSpec::live). A process that calls
-    /// [`await_job`](crate::runtime::SimHost::await_job) adds their jobs. Without one, each
-    /// episode starts from the setup.
+    /// Tests workers that never exit with a series of random *episodes*, each of which consists of
+    /// a few jobs and at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
+    /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. If there
+    /// is no such process, the jobs are those of the setup, and each episode starts from the setup
+    /// again.
     ///
-    /// Without a violation, the verdict is [`IncompleteReason::Episodes`] whatever was exercised. The
-    /// caller judges that from the [counts](rowlock_model::verdict::Counts::live) of all series.
+    /// Without a violation, the verdict is [`IncompleteReason::Episodes`], even if the workers have
+    /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
+    /// of all series whether enough was exercised.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -93,18 +104,22 @@ struct Failure {
     property: Property,
     path: Vec<Choice>,
     deployment: Deployment,
-    /// The server's time at its end.
+    /// The server's time at the end of the run, in microseconds.
     end_micros: i64,
-    /// For how long the workers then went on in vain, if a job was lost.
+    /// If the violation is a job that was never finished: for how long the workers kept running
+    /// after the end of `path` without finishing it, in microseconds.
     wait_micros: Option<i64>,
-    /// Whether the property held when the last episode was run without a fault.
+    /// Whether the fault is known to be necessary, because the last episode passed when it was
+    /// repeated without it.
     needs_fault: bool,
 }
 
 /// Why an episode does not pass.
 enum Halt {
     Failed(Box<Failure>),
-    /// The property is violated, but timers that were later than the bounds allow may be the cause.
+    /// The property is violated, but the episode is not counted. Its timers had fired later than
+    /// the maximum delay allows, in order to skip a long wait, and that may have caused the
+    /// violation.
     Discarded(Property),
     Inconclusive(Box<Verdict>),
     Error(Box<ExploreError>),
@@ -120,11 +135,12 @@ impl Halt {
 struct SeriesRun<'a> {
     run: &'a mut ActiveExploration,
     limits: &'a Limits,
-    /// The state before any program has started, and the size of each trie there.
+    /// The undo mark of the state before any program has started, and the number of nodes that each
+    /// trie of recorded behavior had then.
     initial: (GlobalMark, Vec<usize>),
-    /// The server's time in that state.
+    /// The server's time before any program has started, in microseconds.
     start_micros: i64,
-    /// The number of times that the workers have started from that state.
+    /// The number of times that the workers have been started from the setup.
     deployments: i64,
     deployment: Deployment,
     tally: Tally,
@@ -149,7 +165,8 @@ impl<'a> SeriesRun<'a> {
         specs.filter_map(|spec| spec.live.as_deref())
     }
 
-    /// Returns the result, and the steps of its counterexample that a reader must see.
+    /// Runs the episodes of a series, and shrinks the counterexample if one fails. Returns the
+    /// result, and the steps of the counterexample that the report must show.
     fn run(
         mut self,
         series: Series,
@@ -244,7 +261,9 @@ impl<'a> SeriesRun<'a> {
         names.chain(monitors.map(|(monitor, _)| monitor.name().to_owned()))
     }
 
-    /// Runs the episodes. `plans` receives those since the workers last started from the setup.
+    /// Draws and runs the episodes of a series, and returns an error for the first one that fails
+    /// or cannot finish. Afterward, `plans` holds the plan of each episode since the workers last
+    /// started from the setup, so that the run can be repeated.
     fn run_episodes(
         &mut self,
         series: Series,
@@ -261,7 +280,10 @@ impl<'a> SeriesRun<'a> {
             }
             let bounds = &self.run.bounds;
             let mut plan = Plan::draw(&mut sampler, bounds, &self.tally.places, has_producer);
-            // These see a job to its end, which shows its places and the last effects of faults.
+            // One episode of each series lets the workers run for more than a simulated day. If a
+            // process adds the jobs, it is the last episode, which reveals the late effects of
+            // earlier faults. Otherwise it is the first, which finds all the statements and events
+            // at which later faults can be injected.
             let thorough = if has_producer { series.episodes } else { 1 };
             if number == thorough {
                 plan.settling = FINAL_SETTLING;
@@ -294,7 +316,8 @@ impl<'a> SeriesRun<'a> {
         Ok(())
     }
 
-    /// Returns to the setup, and drops all that the programs have done.
+    /// Restores the state after the setup, stops the programs, and discards their recorded
+    /// behavior.
     fn forget(&mut self) {
         self.run.global.undo_to(self.initial.0);
         for (trie, size) in self.run.global.tries.iter_mut().zip(&self.initial.1) {
@@ -303,7 +326,8 @@ impl<'a> SeriesRun<'a> {
         self.programs().for_each(LiveProgram::forget);
     }
 
-    /// Returns to the setup, from which the workers start anew.
+    /// Restores the state after the setup, so that the workers start again. The clock begins a
+    /// little later each time.
     fn deploy(&mut self) -> Result<(), Halt> {
         let global = &mut self.run.global;
         global.undo_to(self.initial.0);
@@ -340,7 +364,8 @@ impl<'a> SeriesRun<'a> {
                 failure.deployment.lateness = quiet.lateness;
                 Err(Halt::Failed(failure))
             }
-            // The reason of the program takes the place of this one, unless a limit has stopped it.
+            // If no limit was reached, this reason is empty, and `run` reports the program's own
+            // reason instead.
             Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
             Ok(Outcome::Blocked) => stopped(
                 "adding a job does not finish; it waits for a lock, or the job is never committed"
@@ -379,14 +404,17 @@ impl<'a> SeriesRun<'a> {
         }
     }
 
-    /// Returns the first simpler run that violates the same property, or else `found`, with a pause
-    /// that is no longer than necessary. `plans` are those of the episodes of `found`.
+    /// Simplifies the failing run `found`, whose episodes have these `plans`. It tries the last
+    /// episode without its fault, then runs with fewer episodes and jobs, and finally a shorter
+    /// pause. A simpler run is accepted only if it violates the same property. Returns `found` if
+    /// none does.
     fn shrink(
         &mut self,
         mut found: Failure,
         mut plans: Vec<Plan>,
     ) -> Result<Failure, ExploreError> {
-        // Pauses and earlier episodes may have done no more than let time pass.
+        // The pauses and the earlier episodes may have mattered only because they let time pass, so
+        // the simpler run waits twice as long as the original one took.
         let elapsed = (2 * (found.end_micros - self.start_micros)).min(FINAL_SETTLING);
         let mut needs_fault = false;
         if let Some(last) = plans
@@ -459,10 +487,11 @@ impl<'a> SeriesRun<'a> {
     }
 }
 
-/// Returns the note on the deadlines that a series has not reached, if its workers went on for
-/// `idle_micros` after the last job.
+/// Returns a note that warns that distant deadlines, such as the end of a long lease, may not have
+/// been reached. `idle_micros` is how long the workers kept running after the last job.
 fn later_deadlines(idle_micros: i64) -> Note {
-    // With few distinct values, the series of a check share their note.
+    // The time is rounded down to one of these values, so that the series of a check mostly produce
+    // the same note.
     const SECONDS: [i64; 6] = [86_400, 21_600, 3_600, 600, 60, 0];
     let mut periods = SECONDS.into_iter();
     let reached = periods.find(|seconds| seconds * SECOND <= idle_micros);
@@ -479,8 +508,12 @@ fn later_deadlines(idle_micros: i64) -> Note {
     }
 }
 
-/// Returns the runs to try in place of one with these `plans`, the simplest first. `fault` is the last
-/// one that fell in it, and each run settles for at least `settling`.
+/// Returns simpler variants of a failing run, the simplest first. A run is given as the plans of
+/// its episodes, and `plans` is the original one. `fault` is the last fault that was injected in
+/// it.
+///
+/// The variants that consist of a single episode use that fault, and let the workers continue for
+/// at least `settling` microseconds after the last job.
 fn simpler_runs(plans: &[Plan], fault: Option<plan::Fault>, settling: i64) -> Vec<Vec<Plan>> {
     let Some((last, earlier)) = plans.split_last() else {
         return Vec::new();

@@ -1,8 +1,9 @@
-//! The places at which faults fall.
+//! The *places* at which the live mode can inject a fault. A place is a distinct statement or event
+//! of a worker, regardless of its values.
 //!
-//! Nearly all steps of a worker are polls that find nothing, so a fault at a random step would rarely
-//! hit a job. Instead, the episodes without a fault collect the *distinct* events and statements,
-//! and a fault is aimed at one of those.
+//! Nearly all steps of a worker are polls that find nothing, so a fault at a random step would
+//! rarely hit a job. Instead, the episodes without a fault collect the *distinct* events and
+//! statements, and a fault is aimed at one of those.
 
 use std::hash::BuildHasher;
 
@@ -29,12 +30,15 @@ pub(super) enum PlaceKind {
     Other,
 }
 
-/// An event or a statement, whatever its values and whichever instance performs it.
+/// A point in a worker's code at which a fault can be injected. It is a statement or a reported
+/// event, regardless of the values in it and of the instance that performs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Place {
     /// See [`site`].
     pub(super) site: u64,
-    /// The site of the previous statement in the transaction, which tells one `COMMIT` from another.
+    /// The digest of the previous statement in the same transaction, if there is one. It
+    /// distinguishes statements with the same text, such as the `COMMIT` of two different
+    /// transactions.
     pub(super) previous: Option<u64>,
     pub(super) kind: PlaceKind,
 }
@@ -44,13 +48,15 @@ impl Place {
         FxBuildHasher.hash_one(self)
     }
 
-    /// Returns whether a worker that gets here is taking, doing or finishing some work.
+    /// Returns whether the step is an event or a write. A worker that reaches such a step is
+    /// claiming, handling or finishing a job, and not just polling.
     pub(super) fn is_work(self) -> bool {
         matches!(self.kind, PlaceKind::Event | PlaceKind::Write)
     }
 }
 
-/// Hashes the words that contain no digit. The others are mostly values and generated names.
+/// Hashes the index of a program together with those of `words` that contain no digit. Words with
+/// digits are mostly values and generated names, which differ between executions of the same code.
 fn digest_of_names<'a>(program: usize, words: impl Iterator<Item = &'a str>) -> u64 {
     let names = words.filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
     FxBuildHasher.hash_one((program, Vec::from_iter(names)))
@@ -67,7 +73,8 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
             let words = sql_text::words(&statement.sql, global.db.dialect());
             Some(digest_of_names(program, words))
         }
-        // The rest of the line names the job, by a number or otherwise.
+        // Only the first and the last word are used, because the words between them usually
+        // identify the job.
         Action::Local(ClientAction::Report(line) | ClientAction::Call(line)) => {
             let mut words = line.split_whitespace();
             let ends = [words.next(), words.next_back()];
@@ -77,7 +84,8 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
     }
 }
 
-/// Returns the kind of the place of a step that has a [`site`]. A statement is run and undone.
+/// Classifies a step that sends a statement or reports an event. To see whether a statement changes
+/// or returns rows, it is executed and then undone.
 pub(super) fn kind(global: &mut GlobalState, choice: Choice) -> PlaceKind {
     if !matches!(global.action_of(choice), Some(Action::Run(..))) {
         return PlaceKind::Event;

@@ -1,5 +1,5 @@
-//! Draws what happens in an episode: when its jobs arrive, which fault falls where, and for how long
-//! it goes on afterward.
+//! Draws the random decisions for an episode: when its jobs arrive, which fault is injected where,
+//! and for how long the workers keep running afterward.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,17 @@ use crate::search::random::random_below;
 pub(super) const MILLISECOND: i64 = 1_000;
 pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
 
-/// For how long the workers go on after the last job, if nothing says when it is done.
+/// For how long the workers keep running after the last job if no end condition shows that the job
+/// is done, in simulated microseconds.
 pub(super) const SETTLING: i64 = 90 * SECOND;
 
-/// For how long they go on in the episodes that wait for leases to expire and long jobs to end.
+/// For how long the workers keep running after the last job in the episodes that wait for leases to
+/// expire and for long jobs to end, in simulated microseconds.
 pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
 
-/// For how long they go on once in each series, to act on all that the jobs have left behind. It
-/// outlasts a lease of a day, even if timers are late.
+/// For how long the workers keep running after the last job in one episode of each series, in
+/// simulated microseconds. This lets them pick up any work that earlier jobs and faults have left
+/// unfinished. It is longer than a lease of one day, even if timers fire late.
 pub(super) const FINAL_SETTLING: i64 = 24 * 3_600 * SECOND + LONG_SETTLING;
 
 /// The source of all random decisions.
@@ -47,7 +50,8 @@ impl Sampler {
         items.get(self.below(items.len())).copied()
     }
 
-    /// Returns a duration of about `least` to `most`, of which each power of two is equally likely.
+    /// Returns a random duration between roughly `least` and `most`, on a logarithmic scale. For
+    /// example, 1 to 2 seconds is as likely as 2 to 4 seconds.
     fn log_uniform(&mut self, least: i64, most: i64) -> i64 {
         let halvings = (most / least).max(1).ilog2() as usize;
         let upper = most >> self.below(halvings.max(1));
@@ -60,11 +64,14 @@ impl Sampler {
 pub(super) enum Arrival {
     /// After this many microseconds.
     After(i64),
-    /// Between the execution of a worker's statement and its reply, after this many others.
+    /// During a statement of a worker, after the server has executed it but before the worker gets
+    /// the reply. The number says how many statements are skipped first.
     AtStatement(usize),
 }
 
-/// The kind of step that can end a pause early. The paused worker then meets another that is in the middle of a job.
+/// The kind of step of another worker that can end an injected pause or slow reply early. The
+/// delayed worker then resumes while the other one is in the middle of a job, which is when races
+/// between them are likely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakener {
     Nothing,
@@ -75,9 +82,10 @@ pub(super) enum Wakener {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultKind {
     Crash,
-    /// The worker takes no step.
+    /// The worker is stopped for some time. It takes no step, and its timers do not fire.
     Pause,
-    /// The worker gets no reply, but its timers fire.
+    /// The reply to a statement of the worker is held back for some time. The worker's timers still
+    /// fire.
     SlowReply,
     Drop(Loss),
     Kill,
@@ -94,9 +102,11 @@ impl FaultKind {
 pub(super) struct Fault {
     pub(super) kind: FaultKind,
     pub(super) place: Place,
-    /// How often a worker passes the place before the fault falls there.
+    /// How many times workers execute the statement or event at `place` without a fault before the
+    /// fault is injected there.
     pub(super) passes: usize,
-    /// Whether a crash or a pause follows the step at the place, instead of preceding it.
+    /// Whether a crash or a pause is injected just after the statement or event at `place`, instead
+    /// of just before it.
     pub(super) is_after: bool,
     /// The greatest length of a pause or a slow reply, in microseconds.
     pub(super) length: i64,
@@ -106,21 +116,26 @@ pub(super) struct Fault {
 /// The decisions that are made before an episode starts.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    /// The seed of the remaining ones.
+    /// The seed for the random decisions that are made while the episode runs, such as which step
+    /// comes next.
     pub(super) seed: u64,
     pub(super) arrivals: Vec<Arrival>,
     pub(super) fault: Option<Fault>,
-    /// Whether statements are preempted, and replies overtaken by other inputs.
+    /// Whether statements may be paused in the middle of their execution, and replies may be held
+    /// back so that a worker gets other replies or notifications first.
     pub(super) is_disorderly: bool,
-    /// How long a timer may wait for that of another worker, so that both fire together.
+    /// For how long a timer may be postponed so that it fires together with the timer of another
+    /// worker, in microseconds. Workers that wake at the same time compete for the same job.
     pub(super) gathering: i64,
-    /// For how long the workers go on after the last job, event or fault.
+    /// For how long the workers keep running after the last job, event or fault before the episode
+    /// ends, in simulated microseconds.
     pub(super) settling: i64,
 }
 
 /// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
 pub(super) fn max_delay(bounds: &Bounds) -> i64 {
-    /// Longer pauses show nothing more, and would overflow the servers' timestamps.
+    /// The upper limit on a pause, in milliseconds. Longer pauses would find no further bugs, and
+    /// would overflow the servers' timestamps.
     const YEAR_MS: u64 = 365 * 86_400_000;
     match bounds.delays {
         Some(0) => 0,
@@ -129,7 +144,9 @@ pub(super) fn max_delay(bounds: &Bounds) -> i64 {
 }
 
 impl Plan {
-    /// Draws a plan. It has no fault until some `places` are known.
+    /// Draws the random plan of an episode. `places` are the statements and events at which a fault
+    /// can be injected, so the plan has no fault while that set is empty. `has_producer` says
+    /// whether a process adds jobs.
     pub(super) fn draw(
         sampler: &mut Sampler,
         bounds: &Bounds,
@@ -146,15 +163,17 @@ impl Plan {
             1 => Arrival::After(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND)),
             _ => Arrival::AtStatement(sampler.below(8)),
         }));
-        // The other episodes find the places, and the races that a fault would disturb.
+        // One episode in six has no fault. Those episodes discover the places for later faults, and
+        // find the races that a fault would prevent.
         let has_fault = sampler.chance(5, 6);
         let fault = Fault::draw(sampler, bounds, places, jobs).filter(|_| has_fault);
         let abandons_work = fault.is_some_and(|fault| !fault.kind.is_delay());
-        // Waiting costs the most, and pays off where a lease may be left to expire.
+        // A long wait is the most expensive part of an episode, so it is chosen mainly after a
+        // fault that can leave a lease to expire.
         let settling = if sampler.chance(1, if abandons_work { 4 } else { 32 }) {
             LONG_SETTLING
         } else if has_producer && sampler.chance(1, 2) {
-            // The next episode lets the workers go on anyway.
+            // No wait is needed, because the same workers keep running in the next episode.
             0
         } else {
             sampler.log_uniform(SECOND, SETTLING)
@@ -209,13 +228,14 @@ impl Fault {
         Some(Fault {
             kind,
             place: sampler.pick(&of_kind(place_kind))?,
-            // Without a producer, the setup has an unknown number of jobs.
+            // If no process adds jobs, they come from the setup and their number is unknown.
             passes: match jobs {
                 0 => usize::from(sampler.chance(1, 8)),
                 _ => sampler.below(jobs) * sampler.below(2),
             },
             is_after: sampler.chance(1, 2),
-            // The longest delay outlasts any lease, and the others end between two timeouts.
+            // The maximum delay is meant to outlast any lease. A random shorter one can end after
+            // one timeout has fired but before the next.
             length: if sampler.chance(2, 5) {
                 longest
             } else {

@@ -1,4 +1,5 @@
-//! Says what happened in a counterexample of the live mode, most of whose steps are polls.
+//! Describes a counterexample of the live mode in notes, and selects the steps to show. Most steps
+//! of such a run are polls that find nothing, and are hidden.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,8 @@ use crate::state::global::GlobalState;
 /// The least lateness of a timer that is worth a note, in microseconds.
 const NOTABLE_LATENESS: i64 = 5 * SECOND;
 
-/// The number of events and writes that are shown from the end of a run, and from the victim of a fault
-/// before that.
+/// How many reported events and writes a report shows from the end of a run (`LAST_STEPS`), and
+/// from the worker that suffered the fault just before that fault (`STEPS_BEFORE_FAULT`).
 const LAST_STEPS: usize = 3;
 const STEPS_BEFORE_FAULT: usize = 2;
 
@@ -35,10 +36,11 @@ pub(super) struct Story {
 /// The steps of a counterexample that a reader must see.
 #[derive(Default)]
 pub(super) struct KeySteps {
-    /// Those that the notes refer to.
+    /// The indexes of the steps that the notes mention by number.
     named: Vec<usize>,
-    /// The last work of the run and of the victim of its fault. It takes the place of the history of the
-    /// job concerned if that is not known, as when the setup has added the jobs.
+    /// The indexes of the last events and writes of the run, and of those of the faulted worker
+    /// around its fault. They are shown if the steps that handled the affected job are not known,
+    /// as when the setup has added the jobs.
     recent: Vec<usize>,
 }
 
@@ -87,8 +89,9 @@ fn is_action_of(event: &Event, process: usize) -> bool {
         )
 }
 
-/// Returns whether a step is an event, or a statement that changes rows. If it `commits` changes, it
-/// may have made them in a function or a subquery.
+/// Returns whether a step does work on a job: it reports an event, calls a service, or changes
+/// rows. `commits` says whether the step has committed changes. In that case a query that returns
+/// rows counts too, because it may have changed them in a function or a subquery.
 fn is_work(event: &Event, commits: bool) -> bool {
     match (event.action(), &event.outcome) {
         (Some(action), _) => matches!(action, ClientAction::Report(_) | ClientAction::Call(_)),
@@ -100,8 +103,9 @@ fn is_work(event: &Event, commits: bool) -> bool {
     }
 }
 
-/// Tells the story of `violation`, which is the counterexample of `failure`. The original run of that
-/// failed in this `episode` of `series`.
+/// Returns the notes that describe a counterexample of the live mode, such as its fault and its
+/// late timers, and the steps that the report must show. `violation` is the replay of `failure`,
+/// which may have been shrunk. `series` and `episode` say where the failure was first found.
 pub(super) fn tell(
     global: &GlobalState,
     failure: &Failure,
@@ -174,8 +178,9 @@ pub(super) fn tell(
     Story { notes, steps }
 }
 
-/// Adds `steps` to the relevant events of a counterexample. The advances of the clock between polls are
-/// dropped from them, and from its cause.
+/// Adds `steps` to the events that the report of a counterexample shows. It also removes the clock
+/// advances from those events and from the faults in the cause, since a worker's polls are
+/// separated by many irrelevant ones.
 pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let events = &violation.schedule.events;
     let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
@@ -194,7 +199,8 @@ pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
         relevant.extend(facts.iter().flat_map(Fact::steps));
     }
     relevant.retain(|at| *at < events.len() && !is_advance(at));
-    // The step in which a pooler assigns a server connection has only the result of its statement.
+    // The step in which a pooler assigns a server connection shows only the result of a statement,
+    // so the step that sent its SQL is added too.
     let is_route = |at: &usize| matches!(events[*at].choice, Choice::Route(..));
     let routes = Vec::from_iter(relevant.iter().copied().filter(is_route));
     relevant.extend(routes.into_iter().map(|at| start_of(events, at)));

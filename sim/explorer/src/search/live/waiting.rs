@@ -1,8 +1,12 @@
 //! Decides what happens when no step is enabled: a job arrives, time passes, or the episode ends.
 //!
-//! Every timer that fires costs a round trip to a program, and a lease can last for hours. So timers
-//! are late, as they may be on a busy machine: the longer nothing has happened, the more. A day then
-//! takes about sixty rounds.
+//! Each timer that fires needs a round trip to a program, and a lease can last for hours. Timers
+//! are therefore fired late, as can happen on a busy machine. The longer there has been no
+//! *progress* (a new job, a fault or a new event), the later they fire. A worker that polls every
+//! second then gets through a simulated day in about sixty polls.
+//!
+//! After the last progress, an episode *settles*: the workers keep running for a while, in case
+//! they still have something to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,84 +20,113 @@ use crate::state::global::PathAbort;
 
 const HOUR: i64 = 3_600 * SECOND;
 
-/// The time without progress after which a job counts as lost.
+/// The simulated time without a new job, fault or event after which an unfinished job is considered
+/// lost, in microseconds.
 const LOST_AFTER: i64 = 24 * HOUR;
 
-/// The number of steps that then follow with punctual timers, before the job is given up. Late timers
-/// starve a worker that counts its rounds, or whose job consists of many sleeps.
+/// The number of further steps, with timers that fire on time, that the workers get before a job is
+/// reported as lost. Until then, timers were fired late to save steps. That is unfair to a worker
+/// that acts only on every n-th poll, or whose job consists of many sleeps.
 const PUNCTUAL_STEPS: usize = 1_000;
 
-/// The number of those steps that one start of a program stands for, since it takes as long.
+/// The number of steps by which each restart of a worker reduces the `PUNCTUAL_STEPS` that remain
+/// before a job is reported as lost. Starting a program takes about as much real time as this many
+/// steps.
 const START_STEPS: usize = 200;
 
-/// The times without progress from which timers are late by a part of it, each with that part.
+/// How late timers fire when nothing happens, as pairs of a threshold and a divisor. Once the time
+/// without progress exceeds a threshold, timers are late by that time divided by the divisor: by a
+/// quarter of it after 5 seconds, and by a third after 120 seconds.
 const QUIET: [(i64, i64); 2] = [(120 * SECOND, 3), (5 * SECOND, 4)];
 
-/// The number of timers without an effect since the last progress from which a worker's timers are
-/// late, and by how much.
+/// A count and a delay in microseconds. Once this many timers of a worker have fired since the last
+/// progress without making it do anything, its further timers fire late by at least this delay.
 const SILENT: (u32, i64) = (5, SECOND);
 
-/// The lateness that is allowed even without delays. Event loops have monitors that tick this often.
+/// By how much a timer may fire late even if the bounds allow no delays, in microseconds. Some
+/// event loops have a monitoring timer that fires about this often, and would otherwise take up
+/// most steps.
 const LEAST_LATENESS: i64 = 100 * MILLISECOND;
 
-/// The number of steps for which the workers settle at most. If the conditions for the end are still
-/// unmet then, timers may be later than the bounds allow, and only a lost job can be reported.
+/// The maximum number of steps for which an episode continues without progress if its end
+/// conditions are met. If they are still unmet after that many, timers may fire later than the
+/// maximum delay allows, in order to reach a distant time. From then on, the only violation that is
+/// reported is a lost job.
 const QUIET_STEPS_MAX: usize = 2_000;
 
-/// The number of steps after which they stop settling for longer than usual. Hours take too many if
-/// timers may hardly be late.
+/// The number of steps after which a long wait at the end of an episode is cut down to the usual
+/// `SETTLING`. If the bounds allow timers to be only slightly late, waiting for hours would take
+/// too many steps. This does not apply to the one episode of a series that waits for a day.
 const LONG_SETTLING_STEPS_MAX: usize = 800;
 
-/// The number of events that make an episode settle anew. Some workers report new ones forever.
+/// How many events of an episode restart the wait at its end. Later events do not extend the
+/// episode, because some workers report new events forever.
 const SETTLING_EVENTS_MAX: u32 = 32;
 
-/// How long a job waits for the statement at which it is to arrive.
+/// The longest time by which a job is postponed if it is planned to arrive during a worker's
+/// statement, in microseconds. If the workers send too few statements in that time, it arrives
+/// anyway.
 const ARRIVAL_PATIENCE: i64 = 10 * SECOND;
 
-/// The point at which the workers first waited after the last progress.
+/// A point in a run at which all workers were waiting, typically the first such point after the
+/// last job, fault or new event. If a job is lost, the counterexample ends at such a point, and
+/// omits the polls that follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quiet {
-    /// The length of the path.
+    /// The number of steps that the run had taken at this point.
     pub(super) steps: usize,
     pub(super) micros: i64,
-    /// The most by which a timer had been late.
+    /// The longest time by which any timer had fired late until this point, in microseconds.
     pub(super) lateness: i64,
-    /// Whether that was more than the bounds allow.
+    /// Whether some timer had fired later than the maximum delay allows until this point.
     pub(super) exceeds_bounds: bool,
 }
 
-/// The conditions for which an episode is waiting, and their start times.
+/// The state from which an episode decides how fast time passes and when it ends: when the last
+/// progress was made, and which end condition is still unmet.
 #[derive(Debug)]
 pub(super) struct Waiting {
     /// The time of the last job, fault or new event.
     last_progress: i64,
-    /// The time from which the episode settles.
+    /// The time at which the wait at the end of the episode began. A job, a fault or a new event
+    /// restarts that wait.
     settling_since: i64,
-    /// The length of the path when the workers first waited after that.
+    /// The number of steps that the run had taken when the workers first waited after
+    /// `settling_since`.
     settling_from: Option<usize>,
     events: u32,
-    /// The most often that one event has been reported, among those of this episode.
+    /// The highest number of times that any event of this episode has been reported. A value above
+    /// 1 suggests that a job is being retried.
     repetitions: u32,
-    /// The number of timers of each process that have had no effect since the last progress.
+    /// For each process, how many of its timers have fired without making it do anything since the
+    /// last job, fault or new event.
     pub(super) silent_timers: BTreeMap<usize, u32>,
-    /// A change in what is unmet moves it too.
+    /// The point at which the workers first waited after the last job, fault or new event. It is
+    /// also reset when the unmet end condition or its description changes.
     quiet_from: Option<Quiet>,
-    /// The sites of the last statement of each worker, and of the one before in its transaction.
+    /// For each worker, the digest of its last statement, and that of the statement before it in
+    /// the same transaction.
     pub(super) last_statements: BTreeMap<usize, (u64, Option<u64>)>,
-    /// Those that have committed changes since the last progress.
+    /// The statements that have committed changes since the last job, fault or new event,
+    /// identified as in `last_statements`.
     writers: BTreeSet<(u64, Option<u64>)>,
-    /// Whether one of them has been added since the workers last waited.
+    /// Whether a statement has been added to `writers` since the workers last waited.
     has_new_writer: bool,
-    /// The point at which they first waited after that. A lost job can be claimed or given up without
-    /// any event, so its run is shown up to here. Heartbeats repeat their statements, and do not move it.
+    /// The point at which the workers first waited after a statement had committed changes for the
+    /// first time since the last progress.
+    ///
+    /// A job can be claimed or abandoned without any event, so the counterexample for a lost job is
+    /// shown up to this point. Heartbeats repeat the same statements, and therefore do not move it.
     last_change: Option<Quiet>,
-    /// The first condition for the end that is not met, with its description.
+    /// The first end condition that is currently violated, with the description of the violation.
     unmet: Option<(Property, String)>,
-    /// Whether the conditions have gone from unmet to met.
+    /// Whether the end conditions were violated at some point in this episode and satisfied later,
+    /// which shows that a job was completed.
     has_completed: bool,
     /// Whether a worker has reported an event or changed rows.
     pub(super) has_worked: bool,
-    /// The length of the path at which the job is given up, once the day is over.
+    /// The number of steps at which the unfinished job is reported as lost. It is set once a
+    /// simulated day has passed without progress.
     gives_up_at: Option<usize>,
 }
 
@@ -162,7 +195,9 @@ impl Waiting {
     }
 }
 
-/// Returns by how much the timer of a process is late, `quiet` microseconds after the last progress.
+/// Returns by how many microseconds the next timer of a process fires late. `quiet` is the time
+/// since the last job, fault or new event, and `silent_timers` is the number of its timers that
+/// have had no effect since then. Firing timers late lets a long idle period pass in few steps.
 fn lateness(quiet: i64, silent_timers: u32) -> i64 {
     let stage = QUIET.into_iter().find(|(from, _)| quiet > *from);
     let for_quiet = stage.map_or(0, |(_, part)| quiet / part);
@@ -175,7 +210,9 @@ fn lateness(quiet: i64, silent_timers: u32) -> i64 {
 }
 
 impl Episode<'_> {
-    /// Evaluates the conditions for the end.
+    /// Evaluates the end conditions, which must be satisfied when all jobs are done, and records
+    /// the first one that is not. That is no violation yet, because the workers may still finish
+    /// the job.
     pub(super) fn check_end(&mut self) -> Result<(), PathAbort> {
         let unmet = match self.checks.check_terminal(self.global) {
             Ok(_) => None,
@@ -193,8 +230,12 @@ impl Episode<'_> {
         Ok(())
     }
 
-    /// Lets a job arrive or time pass. Returns the outcome instead if the episode is over. If the
-    /// workers are `busy`, they could go on, but have not slept for long.
+    /// Called when the workers are waiting. Adds the next job if it is due, and otherwise advances
+    /// the clock to the next time at which something happens. Returns the outcome if the episode is
+    /// over instead.
+    ///
+    /// `is_busy` says that the workers could still take steps, but time must pass anyway because
+    /// they poll without sleeping.
     pub(super) fn wait(&mut self, is_busy: bool) -> Result<Option<Outcome>, PathAbort> {
         let now = self.now();
         self.deployment.is_ready = true;
@@ -222,7 +263,8 @@ impl Episode<'_> {
         let is_unmet = self.waiting.unmet.is_some();
         let is_beyond_bounds = is_long_quiet && is_unmet && self.delay.is_none();
 
-        // Late heartbeats can cost a long job its lease. That must not use up all of its attempts.
+        // Late heartbeats can make a long job lose its lease. Once a job is being retried, timers
+        // therefore fire on time, so that the lateness does not use up all of its attempts.
         let is_retrying = self.waiting.repetitions > 1 + u32::from(self.delay.is_some());
         let is_punctual =
             self.waiting.gives_up_at.is_some() || (is_retrying && is_unmet && !is_long_quiet);
@@ -257,7 +299,9 @@ impl Episode<'_> {
         Ok(None)
     }
 
-    /// Returns the outcome if nothing is left to wait for. The next thing would happen at `target`.
+    /// Decides whether the episode is over, and returns its outcome if so. `target` is the time of
+    /// the next timer, if there is one. `quiet_from` is the point since which nothing has happened,
+    /// and `is_long_quiet` says whether that was more than `QUIET_STEPS_MAX` steps ago.
     fn outcome(
         &mut self,
         target: Option<i64>,
@@ -305,8 +349,12 @@ impl Episode<'_> {
         max_delay(self.bounds).max(LEAST_LATENESS)
     }
 
-    /// Returns when the first timer is due, and when it fires, together with the others that are due
-    /// by then. The start of a worker counts as a timer.
+    /// Returns two times: when the earliest timer of any worker is due, and the possibly later time
+    /// to which the clock should advance. All timers that are due by the second time fire together.
+    /// A scheduled start of a worker counts as a timer. Returns `None` if there is no timer.
+    ///
+    /// `quiet` is the time since the last progress, and timers fire later as it grows. With
+    /// `is_beyond_bounds`, they may be up to an hour late even if the maximum delay is shorter.
     fn next_timers(&self, quiet: i64, is_busy: bool, is_beyond_bounds: bool) -> Option<(i64, i64)> {
         let now = self.now();
         let sleeps = self.global.state.timers.iter();
@@ -317,7 +365,8 @@ impl Episode<'_> {
             .iter()
             .map(|(process, due)| (*process, *due));
         let mut timers = Vec::from_iter(sleeps.chain(starts).filter(|(process, due)| {
-            // A distant timer stands for waiting forever, and one that is due cannot fire yet.
+            // A timer that is more than two days away is treated as an endless wait. One that is
+            // already due cannot fire at present, so advancing the clock does not help it.
             !self.is_paused(*process) && (1..=2 * LOST_AFTER).contains(&(due - now))
         }));
         timers.extend(is_busy.then_some((0, now + MILLISECOND)));

@@ -4,14 +4,14 @@
 //! the state space from the beginning. Each has its own *replica* of the explorer. They share the
 //! table of visited states, and hand each other parts of their stacks as paths to replay.
 //!
-//! Only one result of these threads counts: that they have explored everything and found nothing.
-//! In every other case the paused search continues, so a violation, an error or the state limit is
-//! reported exactly as on one thread.
+//! The result of these threads is used only if they have explored everything and found no
+//! violation. In every other case the paused search continues, so a violation, an error or the
+//! state limit is reported exactly as on one thread.
 //!
-//! The reductions make assumptions that hold until a step disproves them. The threads therefore work
-//! in *rounds*. Each thread publishes the paths on which it learns something. A round starts with
-//! new replicas that replay all such paths in the same order, and so make the same assumptions. It
-//! counts only if every replica's assumptions survive the paths of all the others.
+//! The reductions make assumptions that hold until a step disproves them. The threads therefore
+//! work in *rounds*. Each thread publishes the paths on which it learns something. A round starts
+//! with new replicas that replay all such paths in the same order, and so make the same
+//! assumptions. It counts only if every replica's assumptions survive the paths of all the others.
 //! `docs/internals/soundness.md` has the complete argument.
 
 mod replica;
@@ -73,8 +73,9 @@ pub(crate) struct Parallelism {
 }
 
 impl Parallelism {
-    /// Returns `None` if the explorer must stay on one thread. Replicas would each run an external
-    /// program again, and get other random values from it.
+    /// Returns the configuration for a parallel search, or `None` if the explorer must stay on one
+    /// thread. That is so if it has no spawner, or has an external program. Each thread would have
+    /// to start such a program itself, and could get other random values from it.
     pub(crate) fn of(explorer: &Explorer) -> Option<Parallelism> {
         let spawner = explorer.spawner.clone()?;
         (!explorer.scope().has_programs).then(|| Parallelism {
@@ -84,16 +85,18 @@ impl Parallelism {
     }
 }
 
-/// The result of the last round.
+/// The result of trying to complete a search on several threads: how far they got, and how their
+/// last round ended.
 struct Attempt {
     progress: Progress,
     outcome: Result<Exhausted, Ending>,
 }
 
-/// The findings of a round that has explored everything.
+/// What the threads of a parallel search report after they have explored the whole state space.
 struct Exhausted {
     reports: Vec<Report>,
-    /// The paths on which any round has learned something.
+    /// The paths on which some thread learned a new fact about the program, in this round or in an
+    /// earlier one. The calling thread replays them to learn the same facts.
     discoveries: Vec<Path>,
 }
 
@@ -157,7 +160,8 @@ impl ActiveExploration {
         };
         let has_finding = !found.violations.is_empty() && until == StopCondition::AnyViolation;
         let reason = match attempt.outcome {
-            // One thread stops at the violation, and never reaches the state that panics.
+            // A search on a single thread stops at the violation and never reaches the state that
+            // panics, so the panic is not reported.
             Err(Ending::Panicked(panic)) if has_finding => panic,
             Err(Ending::Panicked(panic)) => return Err(ExploreError::Internal(panic)),
             Ok(exhausted) if !has_finding => {
@@ -205,8 +209,10 @@ impl ActiveExploration {
         Search::new(&mut self.global, &mut self.checks, limits, until, reducer)
     }
 
-    /// Learns what the threads have learned, for the coverage and the alternative plans, and adds up
-    /// their results. Returns `None` if anything is missing afterward.
+    /// Adds up the results of the threads. First, this explorer replays the paths on which they
+    /// have learned something, because the coverage notes and the alternative query plans depend on
+    /// those facts. Returns `None` if it then still lacks a plan or a behavior of a process that
+    /// some thread has seen.
     fn merge(&mut self, exhausted: Exhausted, job: &Job<'_>) -> Option<SearchResult> {
         let mut search = self.new_search(job.limits, job.until, None);
         search.replay_discoveries(&exhausted.discoveries).ok()?;
@@ -250,7 +256,10 @@ impl ActiveExploration {
 }
 
 impl Job<'_> {
-    /// Runs rounds until one ends for another reason than a wrong assumption.
+    /// Runs the search on several threads. Whenever a step disproves an assumption of the
+    /// reductions, all threads start again in a new *round* with what they have learned. Returns
+    /// the result of the first round that ends for another reason, or that restarts without having
+    /// learned anything.
     fn run(&self, progress: &mut OnProgress<'_>) -> Attempt {
         let mut round = Arc::new(Round::new(Vec::new()));
         let scout = Once::new();

@@ -19,11 +19,12 @@ use crate::reduction::reduce::{InjectedBug, Reductions};
 use crate::search::dfs::{Search, SearchResult, StopCondition};
 use crate::state::learned::Counters;
 
-/// The number of states that one thread explores alone before the first round. Most assumptions that
-/// are wrong fail this early, and would each cost a round.
+/// The number of states that one thread explores alone before all threads start. Most wrong
+/// assumptions of the reductions are disproved this early, and each would otherwise force all
+/// threads to restart.
 const SCOUTED_STATES: u64 = 1_000;
 
-/// The description of one search, from which each thread builds its replica.
+/// The description of one search, from which each thread builds its own copy of the explorer.
 pub(super) struct Job<'a> {
     pub(super) spawner: &'a dyn Spawner,
     /// See [`Explorer::configuration`](crate::Explorer::configuration).
@@ -39,19 +40,22 @@ pub(super) struct Job<'a> {
     pub(super) outcome_query: Option<Arc<str>>,
 }
 
-/// The findings of a thread in a round that explored everything.
+/// What one thread of a parallel search reports after the threads have explored the whole state
+/// space.
 pub(super) struct Report {
     pub(super) result: SearchResult,
     pub(super) counters: Counters,
     /// The values of [`ActiveExploration::flags`].
     pub(super) flags: Vec<bool>,
-    /// For each trie, the digests of its nodes.
+    /// For each process specification, the digests of the nodes of its trie. They identify the
+    /// sequences of replies for which this thread has recorded the behavior of the process.
     pub(super) histories: Vec<FxHashSet<u128>>,
     pub(super) plans: Vec<PlanChoice>,
 }
 
 impl Job<'_> {
-    /// Explores the first states on this thread alone, and publishes what they reveal.
+    /// Explores the first few states on this thread alone, and publishes the paths on which it
+    /// learns something. The other threads then start with that knowledge, and need fewer restarts.
     pub(super) fn scout(&self, round: &Arc<Round>) -> Result<(), Ending> {
         let _watchers = self.watch(round);
         let mut run = self.replica()?;
@@ -66,7 +70,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Takes part in a round. Returns `None` if this thread has explored nothing.
+    /// Builds this thread's copy of the explorer, and explores tasks of the parallel search until
+    /// none is left. Returns what the thread has found, or `None` if it has explored nothing.
     pub(super) fn work(&self, round: &Arc<Round>) -> Result<Option<Report>, Ending> {
         let _watchers = self.watch(round);
         let discoveries = discovery::count();
@@ -78,7 +83,7 @@ impl Job<'_> {
         let Some(result) = search.work(round, discoveries)? else {
             return Ok(None);
         };
-        // Some steps ignore their errors when they are replayed.
+        // Replaying ignores the errors of some steps, so an interrupt may have gone unnoticed.
         if let Some(limit) = interrupt::reason() {
             return Err(Ending::Failed(limit));
         }
@@ -95,8 +100,9 @@ impl Job<'_> {
         }))
     }
 
-    /// Interrupts this thread when the round ends or its memory runs out, until the guards are
-    /// dropped. The thread that waits for the round watches the time.
+    /// Arranges for this thread to be interrupted when another thread ends the round, or when the
+    /// memory limit is exceeded. This lasts until the returned guards are dropped. The time limit
+    /// is not checked here, but by the thread that waits for the round.
     fn watch(&self, round: &Arc<Round>) -> impl Sized + use<> {
         let memory = limits::enforce(&Limits {
             time_ms: 0,
@@ -150,7 +156,9 @@ impl ActiveExploration {
             .chain(&mut checks.left_asleep)
     }
 
-    /// Returns whether values had to be told apart by the order in which they were first seen.
+    /// Returns whether two different values had the same digest, and were therefore numbered in the
+    /// order in which this thread first saw them. Other threads may see them in another order, so
+    /// the fingerprints of states cannot be shared with them.
     fn has_order_dependent_fingerprints(&self) -> bool {
         let global = &self.global;
         global.tries.iter().any(|trie| trie.digests.has_collision)

@@ -1,4 +1,5 @@
-//! The state that the threads of one round share.
+//! The state that the threads of a parallel search share during one *round*, which is one attempt
+//! to explore the whole state space under fixed assumptions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,19 +35,24 @@ pub(crate) enum Task {
     Branch(Branch),
 }
 
-/// A stack frame on its way to another thread.
+/// A frame of one thread's search stack that is handed to another thread. The receiver replays the
+/// path to the state, and explores the remaining choices.
 #[derive(Debug)]
 pub(crate) struct Branch {
     pub(crate) path: Path,
     /// The fingerprint of the state at the end of the path, before any reduction.
     pub(crate) fingerprint: u128,
     pub(crate) choices: Vec<Choice>,
-    /// The sleep set of the state, followed by the choices that have been explored in it.
+    /// The choices that the receiving thread need not explore: the sleep set of the state, followed
+    /// by the choices that the sending thread has already taken in it.
     pub(crate) asleep: Vec<PortableSleepEntry>,
 }
 
-/// A summary of what a thread has learned. Everything on which an assumption of the search depends
-/// must change it, either through a field or through [`discovery::record`].
+/// A summary of the facts that a thread has learned about the program, such as how its statements
+/// use columns. It is compared after each step to detect that the step has revealed something.
+///
+/// Every fact on which an assumption of the search depends must change this value, either through
+/// one of its fields or by a call of [`discovery::record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Knowledge {
     discoveries: u64,
@@ -65,7 +71,8 @@ impl Knowledge {
         }
     }
 
-    /// Leaves out the first `discoveries` of the thread, which belong to earlier work.
+    /// Subtracts the number of facts that the thread had counted before the current search began.
+    /// The counter is per thread, so this makes the values of different threads comparable.
     pub(crate) fn since(mut self, discoveries: u64) -> Knowledge {
         self.discoveries -= discoveries;
         self
@@ -75,7 +82,7 @@ impl Knowledge {
 /// The reason why a round ends before it has explored everything.
 #[derive(Clone, Debug)]
 pub(crate) enum Ending {
-    /// An assumption has proved wrong.
+    /// A step has disproved an assumption of the reductions, so all threads must start again.
     Restart,
     /// This path violates a property.
     Violation(Vec<Choice>),
@@ -87,8 +94,9 @@ pub(crate) enum Ending {
     Panicked(String),
 }
 
-/// The tasks of a round. The n-th request for a task gets the n-th task, so a thread cannot take
-/// back what it has handed over to a waiting one.
+/// The queue of tasks of a parallel search. The n-th request for a task gets the n-th task that is
+/// added. A thread that hands over work for a waiting thread therefore cannot take that task back
+/// itself.
 #[derive(Debug)]
 struct Queue {
     tasks: BTreeMap<u64, Task>,
@@ -100,20 +108,23 @@ struct Queue {
 /// One attempt to explore the whole state space under fixed assumptions.
 #[derive(Debug)]
 pub(crate) struct Round {
-    /// The paths on which earlier rounds have learned something, in order.
+    /// The paths on which threads learned new facts in earlier rounds, in order. Every thread
+    /// replays them before it starts, so that all make the same assumptions.
     pub(crate) earlier: Vec<Path>,
     pub(crate) visited: Arc<SharedTable>,
     pub(crate) sleep_sets: SharedSleepSets,
     /// The measured memory of all threads, in bytes.
     pub(crate) memory_bytes: AtomicU64,
-    /// The assumptions of every thread after replaying `earlier`.
+    /// The summary of what a thread knows after it has replayed `earlier`. The first thread sets
+    /// it, and all others must have the same value.
     pub(crate) knowledge: OnceLock<Knowledge>,
     pub(crate) ending: OnceLock<Ending>,
     /// The paths on which threads have learned something, each with the id of the thread.
     discoveries: Mutex<Vec<(usize, Path)>>,
     queue: Mutex<Queue>,
     queue_changed: Condvar,
-    /// Whether no task is in reserve. Each thread reads this at every step.
+    /// Whether the queue has no unclaimed task, so that a busy thread should hand over some of its
+    /// work. Each thread reads this at every step.
     needs_task: AtomicBool,
     members: AtomicUsize,
     transitions: AtomicU64,
@@ -177,7 +188,8 @@ impl Round {
         None
     }
 
-    /// Records that a task has been explored, apart from what was handed over.
+    /// Records that a thread has finished a task. The parts that it has handed over to other
+    /// threads are tasks of their own, and may still be unfinished.
     pub(crate) fn finish_task(&self) {
         let mut queue = lock(&self.queue);
         queue.finished += 1;
@@ -192,7 +204,8 @@ impl Round {
         self.needs_task.load(Relaxed)
     }
 
-    /// Adds a task. The caller must be exploring one.
+    /// Adds a task to the queue. The caller must be in the middle of a task of its own, because the
+    /// other threads exit as soon as all tasks are finished.
     pub(crate) fn add_task(&self, branch: Branch) {
         let mut queue = lock(&self.queue);
         let number = queue.added;
@@ -225,8 +238,9 @@ impl Round {
         lock(&self.discoveries).push((member, path));
     }
 
-    /// Returns the paths that the threads other than `member` have published. Those of one thread
-    /// stay together, because they have long prefixes in common.
+    /// Returns the paths on which the threads other than `member` have learned something. The paths
+    /// of one thread stay together, because they share long prefixes that then need to be replayed
+    /// only once.
     pub(crate) fn discoveries_except(&self, member: Option<usize>) -> Vec<Path> {
         let mut all = lock(&self.discoveries);
         all.sort_by_key(|(by, _)| *by);
