@@ -115,8 +115,11 @@ fn a_limit_under_another_plan_is_never_silent() {
     };
     let found = limited().run().unwrap();
     assert_eq!((found.verdict, found.plans.explored), (Verdict::Holds, 0));
-    assert_eq!(found.plans.unexplored[0].reason, format!("{states} states"));
+    assert_eq!(
+        found.plans.unexplored[0].reason,
+        format!("limit of {states} states")
+    );
     let found = limited().plans(PlanMode::All).run().unwrap();
-    let reason = format!("incomplete: {states} states, with the plan `waits`");
+    let reason = format!("incomplete: limit of {states} states, with the plan `waits`");
     assert_eq!(found.verdict.to_string(), reason);
 }

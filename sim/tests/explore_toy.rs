@@ -452,8 +452,8 @@ fn feasible_schedule_is_replayed_and_infeasible_one_rejected() {
         .expect_err("no session is blocked");
     assert_eq!(
         error.to_string(),
-        "event 2 of the schedule, worker-2 resumes, is not enabled; \
-         the enabled choices are: worker-1 request 1, worker-2 request 0"
+        "event 2 of the schedule, worker-2 resumes, cannot happen at that point; \
+         the possible events are: worker-1 request 1, worker-2 request 0"
     );
 }
 

@@ -58,7 +58,8 @@ pub enum ExploreError {
     /// A schedule that is being replayed contains an event that cannot happen at that point. For
     /// example, it resumes a session that is not blocked.
     #[error(
-        "event {number} of the schedule, {event}, is not enabled; the enabled choices are: {enabled}"
+        "event {number} of the schedule, {event}, cannot happen at that point; the possible \
+         events are: {enabled}"
     )]
     Schedule {
         /// The event's position in the schedule, starting at 1.

@@ -222,10 +222,10 @@ impl<'a> LivenessChecker<'a> {
                 }
             }
             if self.states.len() as u64 >= self.states_max {
-                return Ok(Some(format!("{} states", self.states.len())));
+                return Ok(Some(format!("limit of {} states", self.states.len())));
             }
             if path.len() as u64 > u64::from(self.depth_max) {
-                return Ok(Some(format!("depth {}", self.depth_max)));
+                return Ok(Some(format!("depth limit of {} steps", self.depth_max)));
             }
             if self.transitions.is_multiple_of(REPORT_EVERY) {
                 let bytes = self.states.len() as u64 * 120 + self.transitions * 32;
@@ -358,9 +358,9 @@ impl<'a> LivenessChecker<'a> {
         }
         let path = self.smallest_path(&bad);
         let detail = if path.is_empty() {
-            "no schedule lets all processes finish"
+            "the processes cannot all finish, in any order of their statements"
         } else {
-            "from this state, no schedule lets all processes finish"
+            "after these steps, the processes cannot all finish, in any order of their statements"
         };
         Some(LivenessResult::Violated(
             Guarantee::CanFinish,

@@ -593,12 +593,12 @@ impl<'a> Search<'a> {
         let states = self.visited.len();
         if states >= self.states_max {
             self.result.stopped = Some(if self.result.violations.is_empty() {
-                format!("{states} states")
+                format!("limit of {states} states")
             } else {
                 format!("{states} states, enough after a violation")
             });
         } else if self.stack.len() as u64 > u64::from(self.limits.depth) {
-            self.result.stopped = Some(format!("depth {}", self.limits.depth));
+            self.result.stopped = Some(format!("depth limit of {} steps", self.limits.depth));
         } else if states.is_multiple_of(REPORT_EVERY) && self.bytes() > self.limits.memory_bytes {
             self.result.stopped = Some(format!("{} bytes of memory", self.limits.memory_bytes));
         }

@@ -126,7 +126,7 @@ impl ActiveExploration {
             progress(report)?;
             is_too_large |= report.states > states;
             if report.states > states {
-                ControlFlow::Break(format!("{states} states"))
+                ControlFlow::Break(format!("limit of {states} states"))
             } else {
                 ControlFlow::Continue(())
             }
@@ -248,7 +248,8 @@ impl ActiveExploration {
                 run.in_passes(&mut |run| {
                     let mut found = search(run, progress)?;
                     if run.refusals() > refusals && !is_finding(found.as_mut()) {
-                        found.as_mut().verdict = Verdict::stopped("program runs".to_owned());
+                        found.as_mut().verdict =
+                            Verdict::stopped("limit on program runs".to_owned());
                     }
                     Ok(found)
                 })
@@ -351,7 +352,8 @@ impl ActiveExploration {
                 found.notes.extend(pause.map(|pause| pause.note()));
             }
             Verdict::Holds if has_plans && level.count > 0 => {
-                let text = "alternative plans were explored without delays";
+                let text = "alternative query plans were checked only without delays, that is, \
+                            without pauses of the programs or replies that overtake others";
                 found.notes.push(Note::assumption(text));
             }
             Verdict::Incomplete(reason) if is_stopped(reason) || interrupt::is_pending() => {
@@ -359,8 +361,10 @@ impl ActiveExploration {
                     .notes
                     .extend(self.programs().flat_map(ExternalProgram::branch_notes));
                 if let Some(lower) = level.count.checked_sub(1) {
-                    let note =
-                        Note::hint("each delay multiplies the runs; for a narrower verdict, set ");
+                    let note = Note::hint(
+                        "each allowed delay multiplies the number of runs; for a faster check that \
+                         covers less, set ",
+                    );
                     found
                         .notes
                         .push(note.setting(Setting::DelayBound, format!(" to {lower}")));
@@ -437,7 +441,7 @@ impl LongestPause {
         let length = duration_text(self.micros.unsigned_abs() / 1_000);
         if self.is_absent {
             return Note::hint(format!(
-                "this run needs no slow instance, only {length} to pass"
+                "no process has to be slow for this run to occur; {length} just has to pass"
             ));
         }
         let (process, what) = if self.is_late_start {

@@ -319,7 +319,7 @@ impl<'a> Sampler<'a> {
                 }
             }
             if path.len() as u64 > u64::from(self.depth_max) {
-                self.result.stopped = Some(format!("depth {}", self.depth_max));
+                self.result.stopped = Some(format!("depth limit of {} steps", self.depth_max));
                 return Ok(());
             }
         }

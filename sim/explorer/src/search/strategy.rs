@@ -256,15 +256,19 @@ impl std::fmt::Display for Coverage {
         }
         write!(
             f,
-            "{distinct} distinct states; at least {at_least:.0} exist (Chao1), "
+            "visited {distinct} distinct states of at least {at_least:.0} (Chao1 estimate), "
         )?;
         match self.once {
-            0 => write!(f, "and each was visited more than once (Good-Turing)")?,
+            0 => write!(
+                f,
+                "each more than once, so new ones are unlikely (Good-Turing estimate)"
+            )?,
             _ => {
                 let new = self.unseen_mass();
                 write!(
                     f,
-                    "the next one is new with probability {new:.1e} (Good-Turing)"
+                    "and a further step would reach a new one with probability {new:.1e} \
+                     (Good-Turing estimate)"
                 )?;
             }
         }
@@ -295,8 +299,8 @@ mod tests {
         };
         assert_eq!(
             all.to_string(),
-            "30 distinct states; at least 30 exist (Chao1), and each was visited more than once \
-             (Good-Turing); there may be many more rare states"
+            "visited 30 distinct states of at least 30 (Chao1 estimate), each more than once, so \
+             new ones are unlikely (Good-Turing estimate); there may be many more rare states"
         );
     }
 }

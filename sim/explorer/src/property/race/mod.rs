@@ -133,7 +133,8 @@ impl GlobalState {
         *used = plans.to_vec();
         if self.learn_serial_runs().is_err() {
             // The search meets the same error.
-            let reason = "the serial runs fail with this plan".to_owned();
+            let reason = "with this query plan, the processes fail even when run one after another"
+                .to_owned();
             let race = self.race();
             race.serial_results.oracle = None;
             race.serial_results.shortfall = Some(VacuousReason::NotExercised(reason));
@@ -280,8 +281,8 @@ impl ActiveExploration {
         let results = &self.global.race.as_ref()?.serial_results;
         results.shortfall.clone().or_else(|| {
             Some(VacuousReason::NotExercised(format!(
-                "`{}` never ends when it runs after the other processes, so such a run cannot be \
-                 compared; if it retries, limit that with `rounds`",
+                "`{}` never ends when it runs after the other processes, so that order has no \
+                 outcome to compare with; if it retries in a loop, limit that with `bounds.rounds`",
                 results.looping.as_ref()?
             )))
         })
@@ -307,8 +308,8 @@ impl ActiveExploration {
                 let mut notes = Vec::from_iter(texts.into_iter().map(Note::coverage));
                 if self.global.findings.has_timed_out_script {
                     let note = Note::assumption(
-                        "a statement timeout can stop a script, and such runs are not compared with \
-                         serial ones; ",
+                        "a statement timeout can stop a script, and such runs were not compared \
+                         with those in which the processes run one after another; ",
                     );
                     notes.push(note.setting(Setting::OneClockAdvance, " to compare them"));
                 }

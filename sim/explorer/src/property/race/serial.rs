@@ -157,7 +157,8 @@ impl SerialRuns {
     /// work, if any.
     fn is_new(&mut self, global: &mut GlobalState, turn: Option<usize>) -> bool {
         if self.visited.len() >= STATES_MAX || self.branches >= BRANCHES_MAX {
-            let reason = "the processes can run one after another in too many ways to compare";
+            let reason = "the processes can run one after another in too many ways to compare; \
+                          use fewer processes, or check a property of your own instead";
             self.gap.get_or_insert_with(|| reason.to_owned());
         }
         self.gap.is_none()
@@ -224,7 +225,9 @@ impl SerialRuns {
             // The search finds and reports the same violation, so only the reason for the missing
             // runs is recorded here.
             Err(PathAbort::Violation { property, .. }) => {
-                let reason = format!("`{property}` is violated when the processes run in turn");
+                let reason = format!(
+                    "`{property}` is violated even when the processes run one after another"
+                );
                 self.gap.get_or_insert(reason);
                 Ok(())
             }

@@ -179,10 +179,13 @@ impl<'a> SeriesRun<'a> {
         let mut notes = Vec::from_iter(self.programs().flat_map(LiveProgram::notes));
         notes.extend(tally.discarded.as_ref().map(|property| {
             let text = format!(
-                "some episodes are not counted: they violated `{property}`, but only after the \
-                 clock had skipped ahead by more than "
+                "some episodes were not counted: they violated `{property}`, but possibly only \
+                 because Rowlock had delayed the workers' timers by more than "
             );
-            Note::assumption(text).setting(Setting::MaxDelay, " to reach their end")
+            Note::assumption(text).setting(
+                Setting::MaxDelay,
+                " in order to skip a long wait; raise that limit to have them checked",
+            )
         }));
         if matches!(halt, Some(Halt::Failed(_))) {
             notes.extend(self.run.false_alarm_notes());
@@ -193,7 +196,8 @@ impl<'a> SeriesRun<'a> {
         let mut key_steps = KeySteps::default();
         let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
             format!(
-                "`{label}` went on after an error in its SQL: {}",
+                "`{label}` continued after an error in its SQL, so some of its code may not have \
+                 been checked: {}",
                 error.message
             )
         });
@@ -224,9 +228,9 @@ impl<'a> SeriesRun<'a> {
             (Some(Halt::Inconclusive(verdict)), _) => *verdict,
             (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
-                None if 2 * tally.counts.episodes < u64::from(series.episodes) => {
-                    Verdict::stopped("most episodes could not end within the longest delay")
-                }
+                None if 2 * tally.counts.episodes < u64::from(series.episodes) => Verdict::stopped(
+                    "most episodes were not counted, because they exceeded the maximum delay",
+                ),
                 None => Verdict::Incomplete(IncompleteReason::Episodes {
                     count: tally.counts.episodes,
                     seed: series.seed,
@@ -368,11 +372,12 @@ impl<'a> SeriesRun<'a> {
             // reason instead.
             Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
             Ok(Outcome::Blocked) => stopped(
-                "adding a job does not finish; it waits for a lock, or the job is never committed"
+                "the SQL or command that adds a job does not finish; check whether it waits for \
+                 a lock, or never commits the job"
                     .to_owned(),
             ),
             Ok(Outcome::TooLong) => stopped(format!(
-                "an episode did not end in {} steps",
+                "an episode did not end within the depth limit of {} steps",
                 self.limits.depth
             )),
             Err(PathAbort::Violation { property, .. }) if self.deployment.exceeds_bounds => {

@@ -166,7 +166,8 @@ pub(super) fn tell(
         Note::hint(match micros {
             ..SECOND => "after the last step, every worker has ended or waits forever".to_owned(),
             _ => format!(
-                "after the last step, the workers went on for {} without meeting it",
+                "after the last step, the workers ran for another {}, and the property was still \
+                 violated",
                 duration(micros)
             ),
         })
