@@ -63,7 +63,6 @@ fn run_random(n: usize, m: usize, crashes: usize, executions: u64, coverage: boo
         seed: 1,
         executions,
         coverage,
-        ..Random::default()
     };
     let found = workers(n, m, crashes)
         .random(random, &mut |_| ControlFlow::Continue(()))

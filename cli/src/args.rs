@@ -206,18 +206,6 @@ pub(crate) struct CheckOptions {
     /// Run N random schedules instead of an exhaustive search
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
-    /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
-    #[arg(
-        long,
-        value_name = "STRATEGY",
-        default_value = "uniform",
-        requires = "random",
-        help_heading = "Random search"
-    )]
-    pub(crate) strategy: String,
-    /// Skip the estimate of how much of the state space the random schedules covered (faster)
-    #[arg(long, requires = "random", help_heading = "Random search")]
-    pub(crate) no_coverage: bool,
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]

@@ -14,9 +14,7 @@ use rowlock_pipeline::run::{
     CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
 };
 use rowlock_pipeline::settings::Settings;
-use rowlock_pipeline::{
-    DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads,
-};
+use rowlock_pipeline::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Threads};
 
 use crate::args;
 
@@ -112,7 +110,7 @@ impl Check {
             allow_programs,
             debugging: rowlock_pipeline::run::Debugging::from_environment(),
             reductions: parse_reductions(&args.reduce)?,
-            search: parse_search(&args, seed)?,
+            search: search_mode(&args, seed),
             granularity: args.granularity,
             threads: match args.threads {
                 Some(count) => Threads::new(count.into()),
@@ -185,17 +183,15 @@ impl From<args::TryFixes> for rowlock_pipeline::run::TryFixes {
     }
 }
 
-fn parse_search(args: &args::CheckOptions, seed: u64) -> Result<SearchMode, Failure> {
-    let strategy = parse_strategy(&args.strategy)?;
-    Ok(match args.random {
+fn search_mode(args: &args::CheckOptions, seed: u64) -> SearchMode {
+    match args.random {
         Some(executions) => SearchMode::Random(Random {
             seed,
             executions,
-            strategy,
-            coverage: !args.no_coverage,
+            ..Random::default()
         }),
         None => SearchMode::Exhaustive,
-    })
+    }
 }
 
 impl args::CaseFilter {
@@ -273,29 +269,6 @@ pub(crate) fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
     };
     name.parse()
         .map_err(|e| Failure::Usage(format!("--on {on}: {e}")))
-}
-
-/// Parses a strategy name: `uniform`, `pct`, `pct:5`, `pos` or `urw`.
-fn parse_strategy(name: &str) -> Result<Strategy, Failure> {
-    let invalid = || {
-        Failure::Usage(format!(
-            "--strategy {name}: expected uniform, pct, pct:DEPTH (1 or more), pos or urw"
-        ))
-    };
-    Ok(match name.split_once(':') {
-        None if name == "uniform" => Strategy::Uniform,
-        None if name == "pct" => Strategy::Pct { depth: 3 },
-        None if name == "pos" => Strategy::Pos,
-        None if name == "urw" => Strategy::Urw,
-        Some(("pct", depth)) => Strategy::Pct {
-            depth: depth
-                .parse()
-                .ok()
-                .filter(|depth| *depth > 0)
-                .ok_or_else(invalid)?,
-        },
-        _ => return Err(invalid()),
-    })
 }
 
 /// Parses `all`, `none` or a comma-separated list of reductions.
@@ -427,17 +400,6 @@ mod tests {
         };
         assert_eq!(parse_reductions("all,relative-times").ok(), Some(more));
         assert!(matches!(parse_reductions("sleep"), Err(Failure::Usage(_))));
-    }
-
-    #[test]
-    fn strategies_by_name() {
-        assert_eq!(parse_strategy("pct").ok(), Some(Strategy::Pct { depth: 3 }));
-        assert_eq!(
-            parse_strategy("pct:5").ok(),
-            Some(Strategy::Pct { depth: 5 })
-        );
-        assert!(parse_strategy("pct:0").is_err());
-        assert!(parse_strategy("pos:5").is_err());
     }
 
     #[test]

@@ -38,7 +38,7 @@ fn expert_options_and_tools_are_only_in_the_long_help() {
     for (command, common, expert) in [
         (&[][..], "  replay ", "  merge "),
         (&["scan"], "--server <", "--shard <"),
-        (&["run"], "--setup-command <", "--strategy <"),
+        (&["run"], "--setup-command <", "--reduce <"),
         (&["check"], "--variant <", "--shard <"),
     ] {
         let short = help(command, "-h");

@@ -215,7 +215,7 @@ fn spare_shards_divide_the_alternative_plans() {
 
 #[test]
 fn shards_divide_seeds() {
-    let options = "job.toml --random 20 --seed 7-9 --strategy pos";
+    let options = "job.toml --random 20 --seed 7-9";
     let (_, stdout, _) = Workspace::new().assert_merges(options, 4, &[JSON, ""]);
     assert!(stdout.contains("(fixed) seed 9"), "{stdout}");
 }

@@ -266,7 +266,7 @@ pub use rowlock_explorer::runtime::{SimHost, SimSession, SimTask};
 pub use rowlock_explorer::{
     CommittedState, Control, DetailedExploration, ExploreError, Explorer, Failure, FnMonitor,
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
-    Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
+    Progress, Random, Reductions, ReplayResult, StepResult, Worker,
 };
 pub use rowlock_model::finding::{Finding, FindingKind, Subject};
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};

@@ -32,7 +32,7 @@ use rowlock_embedded::{
 // The types that options and results consist of.
 pub use rowlock_embedded::{
     Bounds, DatabaseName, Dialect, Granularity, Guarantee, Isolation, Limits, PlanMode, Progress,
-    Random, Reductions, ServerVersion, Strategy, Threads, Verdict,
+    Random, Reductions, ServerVersion, Threads, Verdict,
 };
 
 /// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rowlock_explorer::toy::{self, Mutant, Toy};
 use rowlock_explorer::{
     CommittedState, Control, DetailedExploration, ExploreError, Explorer, Monitor, MonitorResult,
-    Observation, Random, Reductions, Strategy, Worker,
+    Observation, Random, Reductions, Worker,
 };
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
@@ -382,57 +382,33 @@ fn exploration_is_deterministic() {
     assert_ne!(random(7).counts, random(8).counts);
 }
 
-const STRATEGIES: [Strategy; 4] = [
-    Strategy::Uniform,
-    Strategy::Pct { depth: 3 },
-    Strategy::Pos,
-    Strategy::Urw,
-];
-
 #[test]
 fn random_executions_find_a_mutant_and_shrink_it() {
-    for strategy in STRATEGIES {
-        let toy = Toy::new(3).with(Mutant::ClaimIgnoresLocks);
-        let random = Random {
-            seed: 1,
-            executions: 1_000,
-            strategy,
-            ..Random::default()
-        };
-        let found = workers(toy, 3, 0)
-            .monitor(OneHolder)
-            .random(random, &mut |_| ControlFlow::Continue(()))
-            .expect("the executions run");
-        assert_eq!(violation(found).schedule.events.len(), 2, "{strategy:?}");
-    }
+    let toy = Toy::new(3).with(Mutant::ClaimIgnoresLocks);
+    let found = workers(toy, 3, 0)
+        .monitor(OneHolder)
+        .random(Random::default(), &mut |_| ControlFlow::Continue(()))
+        .expect("the executions run");
+    assert_eq!(violation(found).schedule.events.len(), 2);
 }
 
 #[test]
-fn every_strategy_reaches_nearly_every_state_of_a_small_workload() {
-    for strategy in STRATEGIES {
-        let random = Random {
-            seed: 1,
-            executions: 3_000,
-            strategy,
-            ..Random::default()
-        };
-        let run = || {
-            workers(Toy::new(2), 3, 0)
-                .random(random, &mut |_| ControlFlow::Continue(()))
-                .expect("the executions run")
-        };
-        let found = run();
-        assert_eq!(found, run(), "{strategy:?}");
-        // All 199 states except the initial one can be counted.
-        let states = found.counts.states;
-        assert!((150..=198).contains(&states), "{strategy:?}: {states}");
-        let text = found.verdict.to_string();
-        assert!(found.verdict.is_clean_sample(), "{strategy:?}: {text}");
-        assert!(
-            text.contains("Chao1") && text.contains("Good-Turing"),
-            "{text}"
-        );
-    }
+fn random_executions_reach_nearly_every_state_of_a_small_workload() {
+    let random = Random {
+        executions: 3_000,
+        ..Random::default()
+    };
+    let run = || {
+        workers(Toy::new(2), 3, 0)
+            .random(random, &mut |_| ControlFlow::Continue(()))
+            .expect("the executions run")
+    };
+    let found = run();
+    assert_eq!(found, run());
+    // All 199 states except the initial one can be counted.
+    let states = found.counts.states;
+    assert!((150..=198).contains(&states), "{states}");
+    assert!(found.verdict.is_clean_sample(), "{}", found.verdict);
 }
 
 #[test]

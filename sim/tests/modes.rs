@@ -8,7 +8,7 @@ use std::time::Duration;
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::pooler::Pooler;
 use rowlock_explorer::toy::{self, Toy};
-use rowlock_explorer::{Control, Explorer, Random, Reductions, Strategy, Worker};
+use rowlock_explorer::{Control, Explorer, Random, Reductions, Worker};
 use rowlock_model::verdict::{Bounds, Interleavings, Limits, Verdict, Violation};
 use rowlock_model::{
     DbError, ErrorClass, Guarantee, Host as _, Isolation, ServerVersion, Session as _,
@@ -84,23 +84,16 @@ fn lost_update() -> Explorer {
 #[test]
 fn random_failures_shrink_to_the_minimal_schedule() {
     let expected = violation(lost_update().run().expect("explored").verdict);
-    for (seed, strategy) in [
-        (1, Strategy::Uniform),
-        (2, Strategy::Pct { depth: 3 }),
-        (3, Strategy::Pos),
-        (4, Strategy::Urw),
-        (5, Strategy::Uniform),
-    ] {
+    for seed in 1..=5 {
         let random = Random {
             seed,
-            strategy,
             ..Random::default()
         };
         let found = lost_update().random(random, &mut |_| ControlFlow::Continue(()));
         let found = violation(found.expect("run").verdict);
         assert_eq!(
             found.schedule.events, expected.schedule.events,
-            "{strategy:?}"
+            "seed {seed}"
         );
     }
 }

@@ -71,7 +71,6 @@ pub use search::pauses::LongestPause;
 pub use search::plan_share::{PlanLog, PlanShare};
 pub use search::random::Random;
 pub use search::replay::ReplayResult;
-pub use search::strategy::Strategy;
 pub use state::monitor::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 #[cfg(feature = "selfcheck")]
 pub use {

@@ -15,6 +15,6 @@ pub(crate) mod plan_share;
 pub(crate) mod plans;
 pub(crate) mod random;
 pub(crate) mod replay;
+mod sample_coverage;
 pub(crate) mod shrink;
 mod slack;
-pub(crate) mod strategy;

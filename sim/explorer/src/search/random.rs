@@ -6,7 +6,7 @@ use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
-use super::strategy::{Coverage, Scheduler, Strategy};
+use super::sample_coverage::Coverage;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::progress::{OnProgress, Progress};
@@ -23,8 +23,6 @@ pub struct Random {
     pub seed: u64,
     /// The number of executions.
     pub executions: u64,
-    /// The scheduling strategy.
-    pub strategy: Strategy,
     /// Whether to count distinct states and estimate coverage. This requires fingerprinting every
     /// state.
     pub coverage: bool,
@@ -35,7 +33,6 @@ impl Default for Random {
         Random {
             seed: 1,
             executions: 1_000,
-            strategy: Strategy::Uniform,
             coverage: true,
         }
     }
@@ -116,7 +113,6 @@ pub(crate) struct Sampler<'a> {
     checks: &'a mut PropertyChecker,
     scheduling: ChaCha8Rng,
     faults: ChaCha8Rng,
-    scheduler: Scheduler,
     work: Vec<Choice>,
     /// The visited states, if coverage is collected.
     visited: Option<VisitedTable>,
@@ -143,7 +139,6 @@ impl<'a> Sampler<'a> {
             rng
         };
         Sampler {
-            scheduler: Scheduler::new(random.strategy, global.config.actors.len()),
             work: Vec::new(),
             global,
             checks,
@@ -168,11 +163,9 @@ impl<'a> Sampler<'a> {
         let mark = self.global.mark();
         let mut path = Vec::new();
         let mut choices = Vec::new();
-        self.global.config.tracks_footprints = self.scheduler.needs_footprints();
         self.global.config.is_hashed = self.visited.is_some();
         while self.result.executions < executions {
             path.clear();
-            self.scheduler.begin(&mut self.scheduling, self.length);
             let observed = self.global.observation_count();
             let abort = self.execute(&mut path, &mut choices).err();
             self.global.undo_to(mark);
@@ -211,7 +204,6 @@ impl<'a> Sampler<'a> {
                 break;
             }
         }
-        self.global.config.tracks_footprints = false;
         self.global.config.is_hashed = true;
         self.result.coverage = self.visited.as_ref().map(|visited| Coverage {
             once: self
@@ -285,22 +277,12 @@ impl<'a> Sampler<'a> {
                             &self.work
                         }
                     };
-                    self.scheduler
-                        .choose(&mut self.scheduling, self.global, work)
+                    work[random_below(&mut self.scheduling, work.len())]
                 }
             };
             path.push(choice);
             self.result.transitions += 1;
-            let tracks = self.scheduler.needs_footprints();
-            let site = if tracks {
-                self.global.request_site(choice)
-            } else {
-                None
-            };
             self.global.apply(choice)?;
-            if tracks {
-                self.scheduler.record_step(self.global, choice, site);
-            }
             self.checks.check_after_step(self.global, Some(committed))?;
             committed = self.global.db.committed_version();
             if let Some(visited) = &mut self.visited {
