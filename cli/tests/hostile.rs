@@ -208,7 +208,7 @@ fn each_case_stays_within_the_memory_limit() {
     let small = "[[variant]]\nname = 'small'\nstep = [{ name = 's', sql = 'SELECT 1' }]\n";
     let inputs = Inputs::with("a.toml", &(scenario(sql) + &variants + small));
     let limit = format!(
-        "incomplete: {} bytes of memory, in step `s`",
+        "incomplete: memory limit of {} bytes, in step `s`",
         MEMORY_MIB << 20
     );
     inputs

@@ -84,7 +84,7 @@ fn maintenance_before_the_next_poll_is_only_noted() {
 fn a_worker_that_stops_before_its_first_notification_does_not_pass() {
     let worker = format!("stop-when-idle; LISTEN job; await; {CLAIM}");
     let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
-    assert_reports(&checked, 3, &["before it had got a notification"]);
+    assert_reports(&checked, 3, &["before it had received a notification"]);
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn every_search_mode_respects_its_limits() {
         let (text, code) = run(&["check", scenario, mode, "--max-memory=4K"]);
         assert_eq!(code, Some(3), "{mode}: {text}");
         assert!(
-            text.contains("incomplete: 4096 bytes of memory"),
+            text.contains("incomplete: memory limit of 4096 bytes"),
             "{mode}: {text}"
         );
     }

@@ -96,7 +96,7 @@ fn the_memory_limit_stops_a_statement() {
         });
     assert_eq!(
         reason(explorer.run().unwrap()),
-        format!("500000000 bytes of memory, in process `greedy`: {sql}")
+        format!("memory limit of 500000000 bytes, in process `greedy`: {sql}")
     );
 }
 

@@ -338,7 +338,8 @@ fn poll(bytes: usize) -> Result<(), DbError> {
     }
     let limit = WATCHERS.with_borrow(|watchers| {
         if watchers.is_empty() {
-            return (bytes > UNWATCHED_BYTES).then(|| format!("{UNWATCHED_BYTES} bytes of memory"));
+            return (bytes > UNWATCHED_BYTES)
+                .then(|| format!("memory limit of {UNWATCHED_BYTES} bytes"));
         }
         reason().or_else(|| {
             let limit = watchers.iter().find_map(|watcher| watcher.poll(bytes))?;

@@ -132,7 +132,7 @@ impl Watcher for LimitWatcher {
             meter.update(Sample::take(), time);
         }
         let is_full = meter.exceeds(limit, additional);
-        is_full.then(|| format!("{} bytes of memory", self.memory_bytes))
+        is_full.then(|| format!("memory limit of {} bytes", self.memory_bytes))
     }
 }
 

@@ -24,7 +24,7 @@ impl Progress {
         let is_full = self.memory_bytes > memory_max;
         progress(self)
             .break_value()
-            .or_else(|| is_full.then(|| format!("{memory_max} bytes of memory")))
+            .or_else(|| is_full.then(|| format!("memory limit of {memory_max} bytes")))
     }
 }
 

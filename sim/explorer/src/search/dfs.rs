@@ -600,7 +600,10 @@ impl<'a> Search<'a> {
         } else if self.stack.len() as u64 > u64::from(self.limits.depth) {
             self.result.stopped = Some(format!("depth limit of {} steps", self.limits.depth));
         } else if states.is_multiple_of(REPORT_EVERY) && self.bytes() > self.limits.memory_bytes {
-            self.result.stopped = Some(format!("{} bytes of memory", self.limits.memory_bytes));
+            self.result.stopped = Some(format!(
+                "memory limit of {} bytes",
+                self.limits.memory_bytes
+            ));
         }
     }
 

@@ -137,10 +137,7 @@ impl GlobalState {
         match result {
             Ok(replayed) => Ok(replayed),
             Err(PathAbort::Error(error)) => Err(error),
-            Err(PathAbort::Unsupported(unsupported)) => Err(ExploreError::Actor {
-                process: String::new(),
-                detail: unsupported.to_string(),
-            }),
+            Err(PathAbort::Unsupported(unsupported)) => Err(ExploreError::Unsupported(unsupported)),
             Err(PathAbort::Violation { .. }) => {
                 unreachable!("violations are recorded, not propagated")
             }

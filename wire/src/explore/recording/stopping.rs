@@ -329,7 +329,8 @@ impl Recording {
         }
         if self.has_only_listened() {
             return Some(StopFinding::TooEarly(format!(
-                "`{}` always stopped as idle before it had got a notification or done any work",
+                "`{}` was told in every run that it is idle, and stopped before it had received a \
+                 notification or done any work",
                 self.name
             )));
         }

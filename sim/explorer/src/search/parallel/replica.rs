@@ -196,6 +196,6 @@ impl Watcher for RoundWatcher {
             total.fetch_add(change, Relaxed);
         }
         let needed = total.load(Relaxed).saturating_add(additional_bytes as u64);
-        (needed > self.limit_bytes).then(|| format!("{} bytes of memory", self.limit_bytes))
+        (needed > self.limit_bytes).then(|| format!("memory limit of {} bytes", self.limit_bytes))
     }
 }
