@@ -1,4 +1,5 @@
-//! What a process tells whoever started it.
+//! The *answer* of a process or a request, which is the result that its caller sees: an exit status
+//! with the standard output, or an HTTP response.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,12 +21,14 @@ pub struct Answer {
     pub text: Arc<str>,
     /// The status of an HTTP response.
     pub http_status: Option<u16>,
-    /// What it means.
+    /// Whether the answer is a success, a deliberate failure or an unhandled error.
     pub kind: AnswerKind,
-    /// Whether the case accepts it in place of any other, as it does a failure after a dropped
-    /// connection. Its actor may then count as crashed.
+    /// Whether a failure is acceptable here, for example because Rowlock itself has dropped the
+    /// process's connection. If the run does not pass with this answer, it is judged again without
+    /// it, as if the process had crashed before answering.
     pub is_excused: bool,
-    /// Whether it is only the end of a script, which has no status or output to say anything with.
+    /// Whether this is the end of a process that consists of SQL steps in a scenario file. Such a
+    /// script has no exit status and no output, so it cannot report that it has skipped its work.
     pub(crate) is_mute: bool,
     /// The class and the code of the error that has stopped a script.
     pub(crate) stop: Option<(ErrorClass, Arc<str>)>,
@@ -39,7 +42,7 @@ pub struct Answer {
     pub(crate) has_trace: bool,
 }
 
-/// Text that may contain secrets.
+/// Text that may contain secrets. Its `Debug` form shows only its length.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Content(pub(crate) Arc<str>);
 
@@ -54,7 +57,9 @@ impl fmt::Debug for Content {
 pub enum AnswerKind {
     /// The exit status is 0, or the HTTP status is below 400.
     Accepted,
-    /// The process chose another status.
+    /// The program has reported a failure on purpose: with an HTTP status from 400 to 499 or 503,
+    /// or with a nonzero exit status that [`Answer::of_exit`] does not attribute to an unhandled
+    /// error.
     Refused,
     /// The process ended because of an error that it did not handle.
     Unhandled,
@@ -67,11 +72,13 @@ const SERVICE_UNAVAILABLE: u16 = 503;
 /// Requests (RFC 6585, section 4).
 const RETRY_STATUSES: [u16; 5] = [409, 412, 423, 429, SERVICE_UNAVAILABLE];
 
-/// The statuses that stand for a [direct call](is_call) that has returned `False` or `None`.
+/// The pseudo HTTP statuses with which a scan encodes that a function which a test [calls
+/// directly](is_call) has returned `False` or `None`.
 const NEGATIVE_CALL_STATUSES: [u16; 2] = [202, 203];
 
-/// The start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. Their runtimes
-/// exit with a status that a program can also choose.
+/// Matches the start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. The exit
+/// status alone does not reveal an uncaught exception, because these runtimes then exit with a
+/// status, such as 1, that a program can also choose on purpose.
 static STACK_TRACE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?xm-u)
         Traceback\ \(most\ recent\ call\ last\)
@@ -109,8 +116,9 @@ pub(crate) fn route(path: &str) -> String {
     Vec::from_iter(masked).join("/")
 }
 
-/// Returns whether a request with this title, or this method, stands for a direct call of a function in a
-/// scan. The status of its response only encodes how the call has ended.
+/// Returns whether a request's title, or its method, denotes a *direct call*: a function of the
+/// application that a test calls without HTTP. A scan represents such a call as a request with the
+/// method `call`, and encodes how the function ended as an HTTP status.
 pub fn is_call(title: &str) -> bool {
     title.split(' ').next() == Some("call")
 }
@@ -134,10 +142,15 @@ impl Answer {
         }
     }
 
-    /// Returns the answer of a script that has stopped at an error which its step does not handle.
+    /// Returns the answer of a scenario's SQL script that has stopped because one of its steps got
+    /// `error` and did not handle it.
     ///
-    /// A conflict is no [failure](Self::is_failure), because it only turns the script away, and a fault
-    /// has rules of its own. The judge is stricter if a migration is involved.
+    /// Most errors, such as invalid SQL or a deadlock, count as an unhandled
+    /// [failure](Self::is_failure). A constraint violation, a serialization failure or a lock
+    /// timeout does not, because that is how the database normally rejects one of two competing
+    /// transactions. Neither does a lost connection, which is a fault that Rowlock injects and
+    /// judges separately. If a migration is involved, the judge may later turn a constraint
+    /// violation or a serialization failure into a failure after all.
     pub fn of_stopped_script(error: &DbError) -> Answer {
         use ErrorClass::{Cancelled, Deadlock, Invalid, Other};
         let mut answer = Answer {
@@ -156,18 +169,20 @@ impl Answer {
         matches!(class, ErrorClass::Constraint | ErrorClass::Unique).then_some(code)
     }
 
-    /// Makes it the answer of a script that has not handled the error with this code.
+    /// Turns this answer into an unhandled database error with this code, such as `23505`.
     pub(crate) fn fail_with(&mut self, code: &str) {
         self.text = error_text(code);
         self.kind = AnswerKind::Unhandled;
     }
 
-    /// Returns the answer of a program that has ended with an exit status, or without one for the
-    /// given reason. `log` is everything that it printed, and `errors` are the messages of the errors
-    /// that the database sent it.
+    /// Returns the answer of a program that has ended. `status` is its exit status, or the reason
+    /// why it has none, such as a signal. `log` is everything that it printed, and `errors` are the
+    /// messages of the errors that the database sent it.
     ///
-    /// It has not handled an error if a signal has ended it, or if it has printed a stack trace or one
-    /// of those messages and has a status that runtimes use after an uncaught exception.
+    /// The answer is [unhandled](AnswerKind::Unhandled) in two cases. Either a signal has ended the
+    /// program, or its exit status is one that runtimes use after an uncaught exception (1 to 3, or
+    /// above 100) and `log` contains a stack trace or one of `errors`. Any other nonzero status
+    /// counts as a deliberate failure.
     pub fn of_exit(status: Result<i32, &str>, log: &str, errors: &[Arc<str>]) -> Answer {
         let has_trace = status != Ok(0) && STACK_TRACE.is_match(log);
         let shows_error = || has_trace || errors.iter().any(|error| log.contains(&**error));
@@ -233,8 +248,12 @@ impl Answer {
         }
     }
 
-    /// Returns whether a process that always gives such answers is a mistake in the setup. A server
-    /// that refuses every request is not, because it has a verdict of its own.
+    /// Returns whether this answer counts as a failure in the check for a broken setup. If a
+    /// process fails in every serial run, the user is told to fix the setup or the program, and no
+    /// race is looked for.
+    ///
+    /// An unhandled error counts, and so does any nonzero exit status. An HTTP response with a 4xx
+    /// status or 503 does not, because a server that rejects every request is reported separately.
     pub fn is_failure(&self) -> bool {
         match self.kind {
             AnswerKind::Accepted => false,
@@ -249,8 +268,9 @@ impl Answer {
             .is_some_and(|status| RETRY_STATUSES.contains(&status))
     }
 
-    /// Returns whether it tells the client that the work was not done: by an error status, or, for a
-    /// [direct call](is_call), by an exception, `False` or `None`.
+    /// Returns whether the answer tells the caller that the work was not done. That is an HTTP
+    /// error status or a nonzero exit status. For a function that a test [calls directly](is_call),
+    /// it is an exception, or the return value `False` or `None`.
     pub(crate) fn reports_failure(&self) -> bool {
         let is_negative = |status| NEGATIVE_CALL_STATUSES.contains(&status);
         let is_of_call = self.request.as_deref().is_some_and(is_call);
@@ -264,12 +284,16 @@ impl Answer {
         self.kind == AnswerKind::Accepted && method == Some("DELETE")
     }
 
-    /// Returns whether this unhandled error is the same as the answer of a serial run. One exception
-    /// in common is enough, because a program may raise it because of another one.
+    /// Returns whether this unhandled error is the same failure as `serial`, the answer of a run
+    /// without concurrency. If so, no race has caused it.
+    ///
+    /// The statuses must be equal. If both programs have printed stack traces, one exception type
+    /// in common is enough, because a trace may also list the exceptions that led to the final one.
     pub(crate) fn is_like(&self, serial: &Answer) -> bool {
         self.text == serial.text
             && match serial.kind {
-                // The program has logged the database's message, and then refused as it does in turn.
+                // Without a stack trace, the program has only logged the database's error message,
+                // and has then exited with the same status as in the serial run.
                 AnswerKind::Accepted | AnswerKind::Refused => !self.has_trace,
                 AnswerKind::Unhandled => {
                     self.exceptions == serial.exceptions

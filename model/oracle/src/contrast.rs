@@ -1,4 +1,5 @@
-//! Sets the rows and the answers of a concurrent run beside those of the closest serial run.
+//! Prepares the side-by-side view of a report, which shows the rows and the responses of a
+//! concurrent run next to those of the most similar serial run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,16 +15,20 @@ use crate::form::{Canonicalizer, count};
 use crate::lines::{Line, Source};
 use crate::outcome::Outcome;
 
-/// The most tables, and rows of each table and run, that a report shows.
+/// The maximum number of differing tables that a report shows.
 const TABLES_SHOWN: usize = 5;
+/// The maximum number of rows that a report shows for each table and run.
 const ROWS_SHOWN: usize = 6;
 
-/// The rows and the answers that a report shows of a run and of the closest serial run.
+/// The data with which a report contrasts a concurrent run and the most similar serial run: the
+/// rows of both, and the responses of the serial run.
 ///
-/// It holds the values as they are. They are masked and cut only for a finding that is reported.
+/// The rows are stored unaltered, and may contain secrets. Masking those and shortening long values
+/// is deferred until a finding is actually reported.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Contrast {
-    /// The differences in words. Unlike the rows, these are already masked.
+    /// One clause for each difference, such as `account.balance is 90 instead of 80`. Unlike in the
+    /// rows, secrets are already masked here.
     pub(crate) symptoms: Vec<Symptom>,
     tables: Vec<TableContrast>,
     serial_answers: Vec<Arc<str>>,
@@ -36,7 +41,8 @@ impl fmt::Debug for Contrast {
     }
 }
 
-/// The source of a [`WrongRows`].
+/// The differing rows of one table with their raw values. It becomes a [`WrongRows`] once the
+/// values are masked and shortened.
 #[derive(Clone, PartialEq, Eq)]
 struct TableContrast {
     name: Arc<str>,
@@ -47,7 +53,9 @@ struct TableContrast {
     is_cut: bool,
 }
 
-/// Returns the `lines` for which `others` has no equal, apart from generated values, and then the rest.
+/// Partitions `lines` into those that have no counterpart in `others`, and those that have one.
+/// Generated values are ignored, and each element of `others` is the counterpart of at most one
+/// line.
 fn split_surplus<'a>(
     forms: &Canonicalizer<'_>,
     lines: &[&'a Line],
@@ -61,8 +69,9 @@ fn split_surplus<'a>(
     })
 }
 
-/// Returns the rows that a run ends with, among those that either run has written. `own` and `other`
-/// are the changes of one table in the two runs.
+/// Returns the final rows of one run, limited to the rows that it or a second run has changed.
+/// `own` and `other` are the changes of the two runs to one table. A row that only the second run
+/// has changed is included with its initial values.
 fn final_rows<'a>(
     forms: &Canonicalizer<'_>,
     own: &[&'a Line],
@@ -86,7 +95,7 @@ fn shown_rows(forms: &Canonicalizer<'_>, rows: &[&Line], others: &[&Line]) -> Ve
     shown
 }
 
-/// Returns a value as SQL writes it, but masked and cut.
+/// Formats a value as an SQL literal, with secrets masked and long text shortened.
 fn literal(value: &Value) -> String {
     let text = shorten(&value.to_string());
     match value {
@@ -120,7 +129,9 @@ impl TableContrast {
 }
 
 impl Contrast {
-    /// `subjects` are those in which `run` differs from `serial`.
+    /// Collects the rows and responses to show for the concurrent `run` and the most similar
+    /// `serial` run. `subjects` are the tables, columns and parts of responses in which the two
+    /// differ.
     pub(crate) fn new(
         forms: &Canonicalizer<'_>,
         subjects: &BTreeSet<Subject>,
@@ -138,8 +149,10 @@ impl Contrast {
         }
     }
 
-    /// Sets the symptoms, the [wrong rows](Violation::wrong_rows) and the [serial answers](Violation::serial_answers)
-    /// of the violation that the run has. The secrets in the rows are [remembered](redact::remember).
+    /// Copies this comparison into `violation`, by setting its [`symptoms`](Violation::symptoms),
+    /// [`wrong_rows`](Violation::wrong_rows) and [`serial_answers`](Violation::serial_answers). Any
+    /// secrets in the rows are [remembered](redact::remember), so that they are masked in all later
+    /// output too.
     pub fn add_to(&self, violation: &mut Violation) {
         violation.symptoms.clone_from(&self.symptoms);
         violation.wrong_rows = self.wrong_rows();
@@ -148,7 +161,8 @@ impl Contrast {
 
     /// Returns the rows of the tables that differ, with secrets masked and long values cut.
     pub(crate) fn wrong_rows(&self) -> Vec<WrongRows> {
-        // A secret of one row may be part of a value in another table.
+        // Register the secrets of all rows before masking any, because a secret from one row may
+        // also occur inside a value of another table.
         redact::remember(|secrets| {
             for table in &self.tables {
                 for row in table.concurrent.iter().chain(&table.serial) {

@@ -15,14 +15,17 @@ use crate::tokens::has_uuid_form;
 const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
 
-/// The lines of one table, or of one actor's answers, that only one of two runs has.
+/// The rows of one table, or the effects, or the answers of one kind of request or process, that
+/// have no counterpart in the other run. `ours` has those of the run being described, and `theirs`
+/// those of the serial run.
 #[derive(Default)]
 struct Excess<'a> {
     ours: Vec<&'a Line>,
     theirs: Vec<&'a Line>,
 }
 
-/// One difference in words, with a rank that is lower for those that are usually the point.
+/// The rank and the description of one difference. Reports list lower ranks first, because those
+/// differences, such as a wrong number or a repeated effect, usually show the bug most directly.
 type Remark = (u8, String);
 
 /// How one run differs from another.
@@ -30,13 +33,15 @@ pub(crate) struct Difference<'a> {
     forms: &'a Canonicalizer<'a>,
     ours: Vec<&'a Line>,
     theirs: Vec<&'a Line>,
-    /// By whether they are answers, by table, and by whether they are shifts or orders.
+    /// The lines that only one of the runs has, in groups. The key says whether they are answers,
+    /// which [table](Line::table) they belong to, and whether they are synthetic lines of the kinds
+    /// [`Source::Shift`] and [`Source::Order`].
     excess: BTreeMap<(bool, &'a str, [bool; 2]), Excess<'a>>,
 }
 
 /// Masks the secrets in a value, and cuts it to a length that fits into a report.
 pub(crate) fn shorten(text: &str) -> String {
-    // A secret could not be recognized once it is cut.
+    // Mask before shortening, because a truncated secret might no longer be recognized.
     let text = redact::mask(text).replace('\n', " ");
     match text.char_indices().nth(VALUE_CHARS_SHOWN) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -45,7 +50,8 @@ pub(crate) fn shorten(text: &str) -> String {
 }
 
 fn show(table: &str, column: &str, value: &Value) -> String {
-    // The value may be from a serial run, which no counterexample contains.
+    // Register the value in case it is a secret. It may come from a serial run, whose values are
+    // not registered along with those of a counterexample.
     redact::remember(|secrets| secrets.add_column(table, column, value));
     match shorten(&value.to_string()) {
         text if text.is_empty() => "''".to_owned(),
@@ -57,7 +63,9 @@ fn show_cell(line: &Line, cell: &Cell) -> String {
     show(&line.table, &cell.column, &cell.value)
 }
 
-/// Shows one word of a body. The rest may have secrets that nothing names.
+/// Formats one word or number of a response for a message, or returns `nothing` if `placed` is
+/// `None`. Generated values are described instead of quoted. Messages quote only one word, because
+/// the rest of the body may contain secrets that cannot be recognized.
 fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> String {
     let Some(placed @ (place, atom)) = placed else {
         return "nothing".to_owned();
@@ -68,7 +76,8 @@ fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> Strin
         _ if forms.is_erased(placed) || forms.volatility.is_generated(placed) => {
             return "a generated value".to_owned();
         }
-        // It may be a part of a secret, which would not be recognized.
+        // Do not quote it. It may be one part of a longer secret, such as a password hash, and
+        // would then not be masked.
         Atom::Word(word) if has_uuid_form(word) => return "a token".to_owned(),
         Atom::Time(micros) => Value::TimestampTz(*micros),
         Atom::Number(text, _) | Atom::Word(text) => Value::Text(Arc::clone(text)),
@@ -87,8 +96,11 @@ fn page_texts(page: &str) -> Vec<String> {
     texts.filter(|text| !text.is_empty()).collect()
 }
 
-/// Describes a text that only one of two pages of different lengths has. The first word in which such
-/// pages differ is usually a tag.
+/// Describes a piece of visible text that only one of two HTML pages has. Returns `None` if the
+/// cells are not HTML, have the same number of words, or have the same visible texts.
+///
+/// For pages of different lengths, this is more useful than quoting the first word that differs,
+/// which is usually a tag.
 fn page_difference(ours: &Cell, theirs: &Cell) -> Option<String> {
     let texts = |cell: &Cell| {
         let page = cell.value.as_str().filter(|text| text.starts_with('<'));
@@ -119,7 +131,8 @@ fn times(count: usize) -> String {
     }
 }
 
-/// Returns a clause that names a row, if `other` is another version of it.
+/// Returns a clause such as ` where id = 2` that identifies the row `line`, if `other` has the same
+/// value in its first column and so is presumably the same row in the other run.
 fn row_clause(line: &Line, other: &Line) -> Option<String> {
     // The first column is nearly always the key.
     match (&line.cells[..], other.cells.first()) {
@@ -130,7 +143,9 @@ fn row_clause(line: &Line, other: &Line) -> Option<String> {
     }
 }
 
-/// Describes how many new values of a column lie after those of another, here and in one of `others`.
+/// Describes a difference in the order of two columns that a query compares. `line` counts how
+/// often a new value of one column is greater than a new value of the other, and `others` includes
+/// the same count for the serial run.
 fn order(line: &Line, others: &[&Line]) -> Option<Remark> {
     let cell = line.cells.first()?;
     let (place, ours) = cell.atoms.first()?;
@@ -181,14 +196,16 @@ impl<'a> Difference<'a> {
         }
     }
 
-    /// Returns the lines that differ in the data, or else those in the answers.
+    /// Returns the groups of differing lines: those of responses and outputs if `are_answers` is
+    /// true, and those of rows and effects otherwise.
     fn groups(&self, are_answers: bool) -> impl Iterator<Item = &Excess<'a>> {
         let all = self.excess.iter();
         let own = all.filter(move |((is_answer, ..), _)| *is_answer == are_answers);
         own.map(|(_, excess)| excess)
     }
 
-    /// Returns a key by which closer runs come first.
+    /// Returns a sort key that is smaller for more similar runs. Differences in rows and effects
+    /// take precedence over differences in answers.
     pub(crate) fn size(&self) -> (usize, bool, usize) {
         let lines = |are_answers| {
             let groups = self.groups(are_answers);
@@ -205,8 +222,9 @@ impl<'a> Difference<'a> {
         self.groups(false).next().is_none() && form(&self.ours) == form(&self.theirs)
     }
 
-    /// Returns the subjects in which two rows or two answers differ. Responses with different statuses
-    /// differ only in that.
+    /// Returns the columns in which two rows differ, or the parts in which two answers differ. If
+    /// two responses have different statuses, only the status is returned, since their bodies are
+    /// then expected to differ.
     fn differing(&self, line: &'a Line, other: &'a Line) -> Vec<&'a Subject> {
         let hash = |line, subject| Some(self.forms.erased_cell(find_cell(line, subject)?));
         let mut subjects = Vec::new();
@@ -221,13 +239,16 @@ impl<'a> Difference<'a> {
         subjects
     }
 
-    /// Returns the one of `others` that is most like `line`, and the subjects in which they differ.
+    /// Returns the row or answer in `others` that is most similar to `line`, with the columns or
+    /// parts in which the two differ.
     fn closest(&self, line: &'a Line, others: &[&'a Line]) -> Option<(&'a Line, Vec<&'a Subject>)> {
         let each = others.iter().map(|o| (*o, self.differing(line, o)));
         each.min_by_key(|(_, subjects)| (subjects.contains(&&Subject::Status), subjects.len()))
     }
 
-    /// Returns the subjects of the cells with renamed values, for runs that differ only in those.
+    /// Returns the columns, or the parts of answers, that contain generated keys or tokens. They
+    /// are reported if two runs have equal rows and answers apart from which of them refer to each
+    /// other, because the wrong reference must be in one of these.
     fn renamed_subjects(&self) -> BTreeSet<Subject> {
         let is_data_equal = self.has_equal_data();
         let lines = self.ours.iter();
@@ -292,7 +313,8 @@ impl<'a> Difference<'a> {
         (0, format!("`{text}` happens {ours} instead of {theirs}"))
     }
 
-    /// Describes the column in which a row differs from the most similar of `others`. Numbers come first.
+    /// Describes one column in which the row `line` differs from the most similar row in `others`.
+    /// If several columns differ, a numeric one is preferred.
     fn column(&self, line: &'a Line, others: &[&'a Line]) -> Option<Remark> {
         let (other, subjects) = self.closest(line, others)?;
         let table = &line.table;
@@ -384,7 +406,8 @@ impl<'a> Difference<'a> {
         }
     }
 
-    /// Describes each difference in the answers, or else each one in the data, in the order of their ranks.
+    /// Describes each difference, starting with the most informative. These are the differences in
+    /// responses and outputs if `are_answers` is true, and those in rows and effects otherwise.
     fn ranked(&self, are_answers: bool) -> Vec<Symptom> {
         let describe = |group: &Excess<'a>| {
             let (rank, text) = self.remark(group)?;
@@ -398,7 +421,8 @@ impl<'a> Difference<'a> {
         found.into_iter().map(|(_, symptom)| symptom).collect()
     }
 
-    /// Describes how the rows and the effects differ, or else how the answers do. The result is not empty.
+    /// Describes how the rows and the effects differ. If they are equal, it describes how the
+    /// responses and outputs differ instead. The result is never empty.
     pub(crate) fn symptoms(&self) -> Vec<Symptom> {
         let has_equal_data = self.has_equal_data();
         let found = self.ranked(has_equal_data);
@@ -417,7 +441,8 @@ impl<'a> Difference<'a> {
     }
 }
 
-/// Joins the first symptoms with semicolons, and counts the rest.
+/// Joins the descriptions of the first few differences with semicolons. If there are more, it
+/// appends their number, as in `and 3 more`.
 pub(crate) fn sentence(symptoms: &[Symptom]) -> String {
     let more = symptoms.len().saturating_sub(DIFFERENCES_SHOWN);
     let shown = symptoms.iter().take(DIFFERENCES_SHOWN);

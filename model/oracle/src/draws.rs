@@ -1,38 +1,52 @@
-//! Finds the places that hold random values of the server, from runs that differ in nothing else.
+//! Finds the columns and other locations that hold random values, such as results of SQL's
+//! `random()`, by comparing runs that differ in nothing else. One such value is called a *draw*.
 //!
-//! A concurrent run need not draw the values of any serial run: a statement that has waited for a row
-//! evaluates its expressions again, a transaction is retried, or another worker takes a job. Such
-//! values may coincide by chance, so they are erased rather than renamed.
+//! A concurrent run need not get the same random values as any serial run. For example, a statement
+//! that has waited for a row evaluates its expressions again, a transaction is retried, or another
+//! worker takes a job. Two such values can also be equal by chance, which must not be mistaken for
+//! a reference. They are therefore ignored altogether, unlike generated keys, whose references are
+//! checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::form::count;
 use crate::lines::{Atom, Line, Place, looks_generated};
 
-/// The number of runs in which each of some words must occur for them to be the only possible ones.
+/// The number of runs in which each of the varying words must occur before the set is assumed to be
+/// complete. For example, if `done` and `failed` have each been seen this often, a third word such
+/// as `running` is not accepted as random.
 const CHOICE_RUNS_MIN: usize = 4;
 
-/// Times that are closer than this, in microseconds, are left to the tolerance for times.
+/// Timestamps count as random only if they spread over more than this many microseconds. Smaller
+/// differences are covered by the ordinary tolerance for timestamps.
 const TIME_SPREAD_MIN_MICROS: u64 = 450_000;
 
-/// How many more times a run has added than removed each atom of a place. Unlike the changed rows,
-/// this is comparable between runs if a random value happens to equal the one that it replaces.
+/// For each value at one location, such as a column, the number of times that a run has added it
+/// minus the number of times that the run has removed it.
+///
+/// If a random value happens to equal the one that it replaces, the row looks unchanged, so the
+/// runs have different numbers of changed rows. These net counts can still be compared.
 type Balance<'a> = BTreeMap<&'a Atom, i32>;
 
-/// The values of a place that vary with the draws.
+/// The random values that were seen at one location, such as a column, in several repetitions of a
+/// serial run.
 #[derive(Clone, Debug)]
 pub(crate) struct Drawn {
-    /// The atoms whose number differs between the runs.
+    /// The values that occur more often in some repetitions than in others.
     pub(crate) varying: BTreeSet<Atom>,
-    /// The atoms that all runs add equally often, in rows that get no random value.
+    /// The values that all repetitions add equally often. They belong to rows that get no random
+    /// value, so they are still compared exactly.
     constant: BTreeSet<Atom>,
-    /// Whether `varying` is a choice among a few words, all of which have been seen.
+    /// Whether `varying` is assumed to list all possible values, because it has only plain words or
+    /// `NULL` and each was seen several times. Otherwise, any number or word can be a random value
+    /// here.
     is_closed: bool,
     has_times: bool,
 }
 
 impl Drawn {
-    /// Returns `None` if the runs agree.
+    /// Finds the values that vary at one location, given the net count of each value in each run.
+    /// Returns `None` if the runs agree, or differ only in UUIDs or in nearly equal timestamps.
     fn new(balances: &[Balance<'_>]) -> Option<Drawn> {
         let atoms: BTreeSet<&Atom> = balances.iter().flat_map(|b| b.keys().copied()).collect();
         let mut varying = BTreeSet::new();
@@ -61,7 +75,8 @@ impl Drawn {
             .first()
             .zip(times.last())
             .is_some_and(|(first, last)| first.abs_diff(*last) > TIME_SPREAD_MIN_MICROS);
-        // UUIDs and close times have their own rules.
+        // New UUIDs are always treated as generated, and timestamps are covered by `has_times` or
+        // by the tolerance for times.
         varying.retain(|atom| !matches!(atom, Atom::Time(_) | Atom::Uuid(_)));
         (has_times || !varying.is_empty()).then_some(Drawn {
             varying,
@@ -71,12 +86,14 @@ impl Drawn {
         })
     }
 
-    /// Returns whether the values are truth values.
+    /// Returns whether all the random values are booleans, or the numbers 0 and 1.
     pub(crate) fn is_flag(&self) -> bool {
         !self.has_times && self.varying.iter().all(Atom::is_flag)
     }
 
-    /// Omits times, fractions and tokens, which have their own rules. Returns `None` if that is all.
+    /// Keeps only the values that look like a choice among a few alternatives, such as integers and
+    /// plain words. Timestamps, fractions and tokens are removed, because other rules compare them
+    /// more precisely. Returns `None` if no value is left.
     pub(crate) fn into_small_choice(mut self) -> Option<Drawn> {
         self.has_times = false;
         self.varying.retain(|atom| match atom {
@@ -87,7 +104,9 @@ impl Drawn {
         (!self.varying.is_empty()).then_some(self)
     }
 
-    /// Returns whether a draw may have produced an atom.
+    /// Returns whether `atom` can be one of the random values at this location. It can if it has
+    /// been seen to vary, or if the possible values are not all known and it is not one of the
+    /// constants.
     pub(crate) fn contains(&self, atom: &Atom) -> bool {
         let is_open = !self.is_closed && self.varying.iter().any(|other| *other != Atom::Null);
         let is_possible = match atom {
@@ -99,7 +118,9 @@ impl Drawn {
     }
 }
 
-/// Returns whether the draws choose which rows of a table change: two runs have none in common.
+/// Returns whether chance decides which rows of `table` are changed, as with
+/// `ORDER BY random() LIMIT 1`. That is assumed if two of the runs both update or delete rows of
+/// the table, but have no such row in common.
 fn picks_rows(runs: &[&[Line]], table: &str) -> bool {
     let mut removed: Vec<BTreeSet<Vec<&(Place, Atom)>>> = Vec::new();
     for lines in runs {
@@ -112,7 +133,8 @@ fn picks_rows(runs: &[&[Line]], table: &str) -> bool {
         .any(|rows| removed.iter().any(|other| rows.is_disjoint(other)))
 }
 
-/// Returns the places at which the changes of some runs differ.
+/// Returns the locations, such as columns, that hold random values, each with the values seen
+/// there. `runs` are the changes of repetitions of one serial order.
 pub(crate) fn find(runs: &[&[Line]]) -> BTreeMap<Place, Drawn> {
     let mut places: BTreeMap<&Place, Vec<Balance<'_>>> = BTreeMap::new();
     for (at, lines) in runs.iter().enumerate() {
@@ -126,10 +148,13 @@ pub(crate) fn find(runs: &[&[Line]]) -> BTreeMap<Place, Drawn> {
     }
     let mut found = BTreeMap::new();
     for (place, mut balances) in places {
-        // A run with another number of rows differs in every column, whether random or not.
+        // Skip the runs that have a different number of rows than the first. They differ in every
+        // column, whether it is random or not.
         let total: i32 = balances[0].values().sum();
         balances.retain(|balance| balance.values().sum::<i32>() == total);
-        // The new value of a row that is picked at random is not random itself.
+        // If chance picks the row, as when a random account gets 2 more points, the new values
+        // differ between runs but are not random themselves. Ignoring them would hide a lost
+        // update.
         let drawn = Drawn::new(&balances);
         let drawn = drawn.filter(|drawn| drawn.is_flag() || !picks_rows(runs, &place.table));
         found.extend(drawn.map(|drawn| (place.clone(), drawn)));

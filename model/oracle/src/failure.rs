@@ -7,15 +7,15 @@ use rowlock_model::DbError;
 /// A process that fails in every serial order, which is a mistake in the setup or in the program.
 #[derive(Clone, Copy, Debug)]
 pub struct SerialFailure<'a> {
-    /// The name of its group.
+    /// The name that the process shares with its identical copies, such as `worker`.
     pub group: &'a str,
-    /// How it ended.
+    /// How the process ended, such as `exit status 2`.
     pub answer: &'a str,
     /// The last error that the database sent it.
     pub error: Option<&'a DbError>,
     /// Whether it sent a statement.
     pub has_sent: bool,
-    /// What it printed.
+    /// Everything that the process printed.
     pub output: &'a str,
 }
 

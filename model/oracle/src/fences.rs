@@ -1,8 +1,11 @@
-//! Recognizes a fencing token that is a counter (Kleppmann, "Designing Data-Intensive Applications",
-//! chapter 8).
+//! Recognizes a counter that serves as a fencing token (Kleppmann, "Designing Data-Intensive
+//! Applications", chapter 8), and allows it to be higher after a pause.
 //!
-//! Each takeover of an expired lease increments it, so after a jump of the clock it depends on the clock
-//! as much as the deadline does. A random token in its place would be erased as well.
+//! For example, a worker claims a job, sets its `token` to 1, and is paused until its lease
+//! expires. Another worker takes the job over, and sets `token` to 2. The first worker's
+//! `UPDATE job SET state = 'done' WHERE token = 1` then matches no row, which is correct. The
+//! counter ends at 2, although it is 1 in every serial run. That difference is due only to the jump
+//! of the clock, and would be ignored too if the token were random.
 
 use crate::lines::{Atom, Cell, Source};
 use crate::outcome::{Outcome, Sample};
@@ -19,7 +22,8 @@ fn has_failed_guard(outcome: &Outcome, table: &str, cell: &Cell) -> bool {
     summaries.any(|summary| summary.has_failed_guard(table, &cell.column))
 }
 
-/// Returns the highest value to which a serial run has raised the column of `cell`, if any has.
+/// Returns the cell with the highest number to which any of the `serial` runs has increased the
+/// column of `cell`. Returns `None` if none of them increases that column.
 fn highest<'a>(serial: &'a [Sample], cell: &Cell) -> Option<&'a Cell> {
     let values = |sample: &'a Sample, sign: i32| {
         let rows = sample.lines_from(Source::Row);
@@ -35,8 +39,13 @@ fn highest<'a>(serial: &'a [Sample], cell: &Cell) -> Option<&'a Cell> {
     Some(raised.max_by(|a, b| a.0.total_cmp(&b.0))?.1)
 }
 
-/// Lowers each counter that has fenced off a write of `run` to its value in the `serial` runs. A guard
-/// that also fails in those is no fence, but the way in which a process finds that no work is left.
+/// Lowers each fencing token in `run` to the highest value that it reaches in the `serial` runs, so
+/// that taking over an expired lease is not reported as a difference.
+///
+/// A numeric column counts as a fencing token if a write that required a certain value in it has
+/// matched no row, as in `UPDATE job SET state = 'done' WHERE token = 1`. It does not count if that
+/// also happens in a serial run. The condition is then just how a worker finds that no work is
+/// left, as with `WHERE runs = 0`.
 pub(crate) fn discount_takeovers(run: &mut Outcome, serial: &[Sample]) {
     let mut lines = std::mem::take(&mut run.lines);
     let added = lines

@@ -1,4 +1,11 @@
-//! The canonical form of an outcome, which is equal for outcomes that differ only in generated values.
+//! The canonical form of an outcome, which is equal for outcomes that differ only in generated
+//! values.
+//!
+//! For example, it does not matter whether Ann's order has the key 1 and Bob's the key 2, or the
+//! other way around. It does matter that Ann's items refer to Ann's order. A generated value is
+//! therefore *renamed*: it is replaced by a hash of the rows and answers in which it occurs. A
+//! generated value whose references cannot be followed is *erased* instead, which means that it
+//! equals any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -6,17 +13,24 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use crate::lines::{Atom, Cell, Line, Place, Source};
 use crate::volatility::{Treatment, Volatility};
 
-/// The number of rounds of color refinement (Weisfeiler and Leman, 1968), which is the length of the
-/// chains of references that are told apart.
+/// The number of rounds of color refinement (Weisfeiler and Leman, 1968), the algorithm that
+/// replaces each generated key by a hash of the rows in which it occurs. Each round follows
+/// references one step further, as from an item to its order and then to the order's customer.
+/// Outcomes that differ only along longer chains count as equal.
 const ROUNDS: usize = 4;
 
-/// The hash of each line, with the number of times that it was added rather than removed.
+/// The canonical form of some rows, effects and answers, which is equal for runs that differ only
+/// in generated values. It maps the hash of each to the number of times that the run has added it,
+/// minus the number of times that the run has removed it.
 pub(crate) type Form = BTreeMap<u64, i32>;
 
-/// A renamed value, with its domain.
+/// A generated value, such as a key, preceded by the number of its *domain*: the set of columns and
+/// response fields that share such values. The domain distinguishes the order with the key 1 from
+/// the customer with the key 1.
 type Name<'a> = (usize, &'a Atom);
 
-/// The color of each renamed value.
+/// The *color* of each generated value, which is a hash of the rows and answers in which it occurs.
+/// Runs are compared by these colors instead of by the values themselves.
 type Colors<'a> = BTreeMap<Name<'a>, u64>;
 
 fn hash(value: impl Hash) -> u64 {
@@ -25,8 +39,13 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Stands in for values that cannot be compared exactly: each value of a serial run that is not close
-/// to an earlier one.
+/// The reference points for values that are compared with a tolerance: timestamps, and numbers that
+/// vary slightly.
+///
+/// Outcomes are compared by their hashes, which cannot express "nearly equal". Each such value is
+/// therefore replaced by the nearest *anchor* before it is hashed. The anchors are the values of
+/// the serial runs, except for those within the tolerance of an earlier anchor. For example,
+/// 10:00:00.1 and 10:00:00.3 are both hashed as 10:00:00.1.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Anchors {
     times: Vec<f64>,
@@ -49,7 +68,9 @@ impl Anchors {
         !self.times.is_empty()
     }
 
-    /// Takes the anchors from the changes of the serial runs, in the order in which those ran.
+    /// Chooses the reference points for approximate comparison. `lines` are the changes of the
+    /// serial runs, in the order in which those ran. Each timestamp or approximate number becomes
+    /// an anchor unless it is within the tolerance of an earlier one.
     pub(crate) fn new<'a>(
         lines: impl Iterator<Item = &'a Line> + Clone,
         volatility: &Volatility,
@@ -57,8 +78,9 @@ impl Anchors {
     ) -> Anchors {
         let removed = lines.clone().filter(|line| line.sign < 0);
         let old = BTreeSet::from_iter(removed.flat_map(Line::atoms).map(|(_, atom)| atom));
-        // The times in the initial rows come last. If one of them stood for the first readings of the
-        // clock, it would be too far from those of later runs.
+        // Process the timestamps of the initial rows last. Otherwise, one from a few seconds before
+        // the runs could become the anchor for the first clock readings, while the readings of
+        // later runs would be too far from it and so would compare as different.
         let mut atoms = Vec::from_iter(lines.flat_map(Line::atoms));
         atoms.sort_by_key(|(_, atom)| matches!(atom, Atom::Time(_)) && old.contains(atom));
         let mut all = Anchors::default();
@@ -79,18 +101,23 @@ impl Anchors {
     }
 }
 
-/// Computes the forms of outcomes.
+/// Hashes rows, effects and answers in such a way that runs which differ only in generated values,
+/// or in nearly equal timestamps, get equal hashes.
 pub(crate) struct Canonicalizer<'a> {
     pub(crate) volatility: &'a Volatility,
     pub(crate) anchors: &'a Anchors,
     /// The distance up to which two times are equal, in microseconds.
     pub(crate) time_tolerance: f64,
-    /// Whether the clock has jumped, so that no value that depends on it can be compared.
+    /// Whether the clock has jumped forward during the run, as after a long pause of a process. All
+    /// timestamps within the tolerance then count as one value, and numbers that are computed from
+    /// the time are ignored.
     pub(crate) erases_times: bool,
 }
 
 impl Canonicalizer<'_> {
-    /// Hashes an atom, which is erased if it is generated.
+    /// Hashes one [`Atom`] (a number, word, time or UUID) together with its location. All generated
+    /// values at one location get the same hash. A timestamp or an approximate number is hashed as
+    /// the nearest value from the serial runs, if one is within the tolerance.
     pub(crate) fn erased_atom(&self, placed: &(Place, Atom)) -> u64 {
         let (place, atom) = placed;
         let snap = |anchors: &[f64], value: f64, tolerance| {
@@ -102,7 +129,8 @@ impl Canonicalizer<'_> {
         };
         let value = match (atom, self.volatility.treatment(placed)) {
             (_, Treatment::Erased) => 0,
-            // The tolerance includes the jump, so that cannot explain a time without an anchor.
+            // The tolerance includes the length of the jump. A timestamp that is still not near any
+            // from the serial runs is not explained by the jump, so it is compared exactly.
             (Atom::Time(micros), _) if self.erases_times => {
                 let anchor = nearest(&self.anchors.times, *micros as f64, self.time_tolerance);
                 anchor.map_or(hash(micros), |_| 0)
@@ -121,7 +149,8 @@ impl Canonicalizer<'_> {
         hash((place, value))
     }
 
-    /// Hashes a line with all its generated values erased.
+    /// Hashes a row, effect or answer, ignoring its generated values. Two rows that differ only in
+    /// their keys or tokens get the same hash.
     pub(crate) fn erased_line(&self, line: &Line) -> u64 {
         if self.erases_times && matches!(line.source, Source::Shift | Source::Order) {
             return hash(&line.table);
@@ -138,14 +167,19 @@ impl Canonicalizer<'_> {
         matches!(self.volatility.treatment(placed), Treatment::Renamed(_))
     }
 
-    /// Hashes a cell with all its generated values erased.
+    /// Hashes one column value or one part of an answer, ignoring any generated keys or tokens in
+    /// it.
     pub(crate) fn erased_cell(&self, cell: &Cell) -> u64 {
         let atoms = cell.atoms.iter().map(|placed| self.erased_atom(placed));
         hash(atoms.collect::<Vec<_>>())
     }
 
+    /// Returns the canonical form of some rows, effects and answers. Unlike [`Self::erased_line`],
+    /// it preserves which of them share a generated value, so an item that refers to the wrong
+    /// order changes the result.
     pub(crate) fn form<'l>(&self, lines: impl IntoIterator<Item = &'l Line>) -> Form {
-        // A page has thousands of atoms, of which only the few that are renamed take part in the rounds.
+        // An HTML page has thousands of words. Hash each line once, and keep only its few generated
+        // values for the rounds of refinement below.
         let prepare = |line: &'l Line| {
             let renamed =
                 line.atoms()
@@ -156,7 +190,8 @@ impl Canonicalizer<'_> {
             (self.erased_line(line), line.sign, Vec::from_iter(renamed))
         };
         let mut lines = Vec::from_iter(lines.into_iter().map(prepare));
-        // Nothing refers to a new value that occurs only once, so it equals one that is erased.
+        // A new generated value that occurs only once links no two lines, so treat it like a value
+        // that is ignored.
         let names = lines.iter().flat_map(|(_, _, renamed)| renamed);
         let occurrences = count(names.map(|(_, name)| (*name, 1)));
         for (_, sign, renamed) in &mut lines {
@@ -183,7 +218,8 @@ impl Canonicalizer<'_> {
     }
 }
 
-/// Adds up the signs of equal keys, and omits those whose sum is 0.
+/// Sums the numbers for each key, and omits the keys whose sum is 0. With 1 for each item of one
+/// list and -1 for each item of another, the result is the difference between the lists.
 pub(crate) fn count<K: Ord>(signed: impl Iterator<Item = (K, i32)>) -> BTreeMap<K, i32> {
     let mut sums = BTreeMap::new();
     for (key, sign) in signed {

@@ -5,11 +5,13 @@ use rowlock_model::finding::{Finding, FindingKind, Subject};
 
 use crate::Table;
 
-/// The table that stands in for an application's caches in a scan. The pytest plugin creates it.
+/// The name of the table that replaces an application's caches during a scan, so that the racing
+/// processes share one cache. The pytest plugin creates it.
 pub const CACHE_TABLE: &str = "rowlock_cache";
 
-/// The session tables of web frameworks, each with all the columns that it can have. A table with any
-/// other column is the application's own.
+/// The session tables of web frameworks, which are not compared. Each entry is a table name and all
+/// the columns that the framework may give it. A table of that name with any other column belongs
+/// to the application, and is compared.
 const SESSION_TABLES: [(&str, &str); 11] = [
     ("django_session", "session_key session_data expire_date"),
     // django-allauth
@@ -47,24 +49,29 @@ const SESSION_TABLES: [(&str, &str); 11] = [
     ),
 ];
 
-/// The columns in which those tables hold the sessions themselves.
+/// The names of the columns in which web frameworks store a session's contents. A table is
+/// recognized as a session table only if it has one of these.
 const SESSION_CONTENTS: &str =
     "session_data data payload sess_data sess primary_id attribute_bytes";
 
-/// A difference, other than in a table or a column, that the author of a case knows to be harmless.
+/// A kind of difference from the serial runs that the caller declares harmless, so that the judge
+/// does not report it. Tables and columns are instead ignored by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemption<'a> {
-    /// The events with exactly this text are not part of an outcome.
+    /// Events with exactly this text are not compared. For example, a scan ignores `user logged in`
+    /// when it simulates a second user, who may log in too.
     Event(&'a str),
-    /// A run holds if only the bodies of its responses differ. They still count as evidence for any
-    /// other finding.
+    /// A run passes if nothing but the bodies of its responses differs. For example, when a scan
+    /// simulates a second user, a list of members may also show that user's row. If anything else
+    /// differs, the bodies are still used to classify and describe the finding.
     BodiesAlone,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ignored {
-    /// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
-    /// that ends with `?` need not exist.
+    /// The tables and columns to ignore, each written as `TABLE` or `TABLE.COLUMN`. In the second
+    /// form, the table can be `*`, which matches any table. An entry that matches nothing is an
+    /// error, unless it ends with `?`.
     pub(crate) entries: Vec<String>,
     pub(crate) exemptions: Vec<Exemption<'static>>,
 }
@@ -84,8 +91,9 @@ fn names(entry: &str, table: &Table, column: Option<&str>) -> bool {
     })
 }
 
-/// Returns the columns of a table that are part of an outcome. There are none if it holds the sessions
-/// of a web framework, or if `ignore` names it. Its rows do not matter.
+/// Returns the columns of `table` that the judge compares, which are those that `ignore` does not
+/// name. There are none if `ignore` names the whole table, or if it is the session table of a web
+/// framework. Only the names of the table and its columns are used, so its rows may be omitted.
 pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<str>> {
     let ignored = Ignored {
         entries: ignore.to_vec(),
@@ -147,7 +155,8 @@ impl Ignored {
             .any(|entry| names(entry, table, Some(column)))
     }
 
-    /// Returns an entry that names none of `tables` and none of their columns.
+    /// Returns the first name to ignore that matches none of `tables` and none of their columns,
+    /// and so is probably misspelled. Optional names, which end with `?`, are skipped.
     pub(crate) fn unknown<'a>(
         &self,
         tables: impl Iterator<Item = &'a Table> + Clone,

@@ -1,9 +1,12 @@
 //! The rules that decide the result of a run. `docs/reference/results.md` states them for users.
 //!
-//! Only [`Comparison::is_serial`] lets a run pass, and not if a migration has [broken](Oracle::breakage) an
-//! actor. The other rules choose the words for a run that does not pass, and whatever they do not recognize
-//! is for the author to review. They have no exceptions, unless the case itself grants an
-//! [`Exemption`](crate::Exemption).
+//! A run passes only if [`Comparison::is_serial`] finds a serial run with the same outcome. Even
+//! then, it fails if a migration has [broken](Oracle::breakage) a request or a process, or if a
+//! stale write has overwritten a value that cannot be compared.
+//!
+//! The other rules never let a run pass. They only choose the kind of the finding, such as `twice`
+//! or `lost`. A difference that none of them recognizes gets the verdict `review`. The only
+//! exception is an [`Exemption`](crate::Exemption) that the case itself declares.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,19 +22,23 @@ use crate::outcome::{Actor, Outcome};
 use crate::stale::{self, Access};
 use crate::{Contrast, Oracle, Run};
 
-/// What is wrong with a run, or may be.
+/// The judge's report on a run that does not pass. Depending on the kind of its finding, it is
+/// either a definite bug or a difference that the user must review.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Judgment {
-    /// Its kind and its subjects.
+    /// The kind of problem, and the tables, columns or parts of a response that it affects.
     pub finding: Finding,
     /// A description with the values of this run.
     pub detail: String,
-    /// The same without the group of the [`failed`](Self::failed) process, for a caller that names
-    /// the instance instead.
+    /// The same text as `detail`, but without the leading name of the [`failed`](Self::failed)
+    /// process's group, such as `worker`. It is for a caller that prints the name of the instance
+    /// instead, such as `worker-2`.
     pub detail_without_group: String,
-    /// The parts of the outcome that an explanation must account for.
+    /// The tables and events that differ from the closest serial run. The search for the cause of
+    /// the race starts from these.
     pub differences: Differences,
-    /// Its rows and its answers beside those of the closest serial run.
+    /// The rows of this run next to those of the closest serial run, and that run's responses, for
+    /// display in a report.
     pub contrast: Contrast,
     /// The index in [`Run::processes`] of a process with an unhandled error, if there is one.
     pub failed: Option<usize>,
@@ -42,14 +49,16 @@ pub struct Judgment {
 pub struct Differences {
     /// The names of the tables whose rows differ.
     pub tables: Vec<Arc<str>>,
-    /// The texts of the events that happen more often.
+    /// The texts of the events that happen more often than in the closest serial run.
     pub events: Vec<Arc<str>>,
 }
 
-/// Judges a run that has ended, with or without faults. Returns `None` if it holds.
+/// Compares a finished concurrent run with the serial runs of `oracle`. Returns `None` if the run
+/// is correct, and otherwise what is wrong with it. The run may include faults, such as a crash.
 ///
-/// `accesses` are needed only if the oracle [watches](Oracle::watches) a table. After a jump of the clock,
-/// the oracle must be [the one for that](Oracle::after_clock_jump).
+/// `accesses` are the reads and commits of the run. They are needed only if the oracle
+/// [watches](Oracle::watches) a table. If the clock has jumped forward during the run, pass the
+/// oracle that [`Oracle::after_clock_jump`] returns.
 pub fn judge(
     oracle: &Oracle,
     run: &Run,
@@ -60,13 +69,18 @@ pub fn judge(
     let is_violation = |judgment: &Judgment| judgment.finding.kind.is_violation();
     match oracle.breakage(run) {
         Some(broken) if is_violation(&broken) => Some(broken),
-        // A refusal is only for review, so it must not hide a violation in the same run.
+        // The finding `refused` (a request reports a failure after a migration) only gets the
+        // verdict `review`, so it must not hide a violation in the same run.
         Some(refused) => race().filter(is_violation).or(Some(refused)),
         None => race().filter(|judgment| !oracle.ignored.has_finding(&judgment.finding)),
     }
 }
 
-/// Compares a run with the serial ones.
+/// Compares a concurrent run with the serial runs, and returns the difference if there is one.
+///
+/// If the run does not pass but has failures that are [acceptable](crate::Answer::is_excused), such
+/// as an error after an injected connection loss, it is judged again as if those processes had
+/// crashed.
 fn find_race(
     oracle: &Oracle,
     run: &Run,
@@ -88,6 +102,8 @@ fn find_race(
     apply_rules(oracle, &crashed, accesses, dialect)
 }
 
+/// Returns `None` if `run` passes. Otherwise, chooses the kind of its finding with the first rule
+/// that applies, and describes it.
 fn apply_rules(
     oracle: &Oracle,
     run: &Run,
@@ -104,7 +120,8 @@ fn apply_rules(
         return overwrite(oracle, run, accesses, dialect);
     }
     let failed = comparison.unhandled_error();
-    // The rows that a migration has failed to remove or to change look like extra or lost work.
+    // If a migration has stopped early, the rows that it would have removed or changed look like
+    // duplicated or lost work. The kinds `twice` and `lost` would be misleading then.
     let has_unfinished_migration = comparison.has_unfinished_migration();
     let kind = if failed.is_some_and(|actor| comparison.leaves_deployment_undone(actor)) {
         Some(FindingKind::Failed)
@@ -124,7 +141,10 @@ fn apply_rules(
     Some(comparison.describe(kind, failed))
 }
 
-/// Looks for a stale write to a column whose values cannot be compared.
+/// Looks for a lost update in the columns whose final values cannot reveal one, such as random
+/// tokens. For example, two requests read an API key and each replaces it with a new random one.
+/// Any final key looks correct, so this checks the order of the reads and commits in `accesses`
+/// instead.
 fn overwrite(
     oracle: &Oracle,
     run: &Run,
@@ -170,7 +190,8 @@ fn growth(outcome: &Outcome, table: &str) -> i32 {
     rows_of(outcome, table).map(|line| line.sign).sum()
 }
 
-/// Returns how many initial rows of a table are gone, with the first column standing for a row.
+/// Returns how many initial rows of a table the run has deleted. A row is identified by its first
+/// column, which is nearly always the key, so an updated row does not count.
 fn deleted_rows(outcome: &Outcome, table: &str) -> usize {
     let keys = |sign| {
         let rows = rows_of(outcome, table).filter(move |line| line.sign == sign);
@@ -180,7 +201,8 @@ fn deleted_rows(outcome: &Outcome, table: &str) -> usize {
     keys(-1).filter(is_gone).count()
 }
 
-/// Returns whether a run has deleted rows of a table, even if they were its own.
+/// Returns whether a run has deleted rows of a table. That includes rows which the same run had
+/// inserted, and which therefore appear in neither the initial nor the final state.
 fn has_deleted(outcome: &Outcome, table: &str) -> bool {
     let mut summaries = outcome.processes.iter().map(|process| &process.summary);
     deleted_rows(outcome, table) > 0
@@ -191,8 +213,12 @@ fn successes(outcome: &Outcome) -> usize {
     outcome.actors.iter().filter(|a| a.succeeds()).count()
 }
 
-/// Returns the number of committed statements that have written to a table, without and with the ones
-/// that matched no row. Those count only for requests: 200 is a promise, and exit status 0 is not.
+/// Counts the committed statements that write to `table`. Returns the number that matched a row,
+/// and the number that were attempted.
+///
+/// The second number also includes the statements of HTTP servers that matched no row. A response
+/// with status 200 tells the client that its write took effect, so an `UPDATE` that silently
+/// matched nothing is a lost write. A process that exits with status 0 makes no such promise.
 fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
     let mut matched = 0;
     let mut attempted = 0;
@@ -206,14 +232,16 @@ fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
 }
 
 impl Comparison<'_> {
-    /// Returns whether the rows and the effects are those of a serial run, which may lack the requests
-    /// that have failed.
+    /// Returns whether the rows and the effects equal those of a serial run, regardless of the
+    /// answers. That serial run may omit the requests that have failed, because their clients know
+    /// that the work was not done.
     fn has_right_data(&self) -> bool {
         self.pairings(true).next().is_some()
     }
 
-    /// Returns whether an actor that has failed is the only migration. Its work is then missing, even if
-    /// that is a constraint or an index, which the rows do not show.
+    /// Returns whether the process `failed` is the only migration in the run, so that no other
+    /// process can have made its schema change. Its work is then missing even if all rows are
+    /// right, because the rows do not show a missing constraint or index.
     fn leaves_deployment_undone(&self, failed: &Actor) -> bool {
         let is_migration = |at: &usize| self.oracle.migrations.includes(&self.run.processes[*at]);
         (0..self.run.processes.len())
@@ -233,10 +261,16 @@ impl Comparison<'_> {
         is_unfinished(&self.run) && !self.oracle.complete().any(|serial| is_unfinished(serial))
     }
 
-    /// Returns whether there are more rows or effects than in any serial run, and nothing else that
-    /// could make up for them.
+    /// Returns whether work was done twice: a table has grown more, or an effect has happened more
+    /// often, than in any serial run. For example, two requests both find a coupon unused, and both
+    /// insert a redemption.
+    ///
+    /// All effects, and all new rows in the tables that have grown, must be of a kind that some
+    /// serial run produces too. An unfamiliar one may compensate for the duplicate, as a refund
+    /// does for a second charge, so the run is then left for the user to review.
     fn has_extra_work(&self) -> bool {
-        // An actor that has failed need not have done its work, which may have been to delete rows.
+        // If a request or process has failed, also compare with the incomplete serial runs. Its
+        // missing work may have been to delete rows, and those rows are not duplicates.
         let has_failure = self.unhandled_error().is_some();
         let samples = self.oracle.samples.iter();
         let serial = || samples.clone().filter(|s| s.is_complete || has_failure);
@@ -248,10 +282,12 @@ impl Comparison<'_> {
         let is_repeated =
             |line: &Line| serial().all(|s| occurrences(s, line) < occurrences(&self.run, line));
         let is_extra = |line: &&Line| match line.source {
-            // A crashed process may have reported work that its rollback has undone.
+            // A crashed process may have reported an event for work that was then rolled back, so
+            // it is correct for another process to do that work and report it again.
             Source::Effect { is_call: false } if !self.unanswered().is_empty() => false,
             Source::Effect { .. } => is_repeated(line),
-            // Where rows are also deleted, one row more may be one deletion less.
+            // If the serial runs also delete from this table, a surplus row may be one that a
+            // cleanup has missed. It counts as work done twice only if it is a duplicate.
             _ => {
                 serial().all(|s| growth(s, &line.table) < growth(&self.run, &line.table))
                     && (is_repeated(line) || !serial().any(|s| has_deleted(s, &line.table)))
@@ -268,7 +304,9 @@ impl Comparison<'_> {
                 .all(|l| self.oracle.is_familiar(&self.forms, l))
     }
 
-    /// Returns whether more actors succeed than in any serial run, and leave rows that none does.
+    /// Returns whether more requests or processes succeed than in any serial run, and the rows also
+    /// differ from those of every serial run. For example, two requests both buy the last item and
+    /// the stock ends at -1, whereas the second request is rejected in a serial run.
     fn has_extra_success(&self) -> bool {
         let rows = self.forms.form(self.run.stored());
         self.oracle
@@ -276,7 +314,9 @@ impl Comparison<'_> {
             .all(|s| successes(s) < successes(&self.run) && self.forms.form(s.stored()) != rows)
     }
 
-    /// Returns the change of a column, with the first column of each row standing for that row.
+    /// Returns how a run has changed one column, in a form that can be compared between runs: a
+    /// hash of each old and each new value, combined with the first column of its row, which is
+    /// nearly always the key.
     fn column(&self, outcome: &Outcome, column: &Subject) -> Form {
         let cells = outcome.stored().flat_map(|line| {
             let own = line.cells.iter().filter(|cell| cell.subject == *column);
@@ -288,9 +328,12 @@ impl Comparison<'_> {
         count(cells)
     }
 
-    /// Returns whether an actor has reported success, although a column ends as if it had not run.
+    /// Returns whether an update was lost: a request or process has given its usual successful
+    /// answer, but some column ends as if it had not run. For example, two withdrawals of 10 both
+    /// read a balance of 100, both write 90, and both get status 204.
     fn has_lost_write(&self) -> bool {
-        // Work that a crashed actor has left half done looks the same.
+        // If a process has crashed, its half-finished work would look like a lost write of another
+        // process.
         if !self.unanswered().is_empty() {
             return false;
         }
@@ -307,8 +350,14 @@ impl Comparison<'_> {
         })
     }
 
-    /// `reported` is the number of actors that have reported success. Unless the others have done so
-    /// too, the write that is missing may be one of theirs.
+    /// Returns whether the write of `actor`, a request or process that has reported success, is
+    /// missing from `column`. That requires the column to end as in a serial run without this
+    /// actor, and unlike in every serial run in which it succeeds.
+    ///
+    /// `reported` is the number of actors that have given their usual successful answer in the
+    /// concurrent run. The serial run without `actor` must have fewer successes than that.
+    /// Otherwise, the missing write may belong to another actor, which has told its client that it
+    /// did nothing.
     fn is_lost(&self, actor: &Actor, column: &Subject, reported: usize) -> bool {
         let own = self.column(&self.run, column);
         let mut others = self.oracle.samples.iter().filter(|s| {
@@ -319,7 +368,9 @@ impl Comparison<'_> {
         let succeeds = |a: &Actor| a.class == actor.class && a.succeeds();
         let complete = self.oracle.complete();
         let with_it = complete.filter(|s| s.actors.iter().any(succeeds));
-        // With fewer writes, it has skipped its work. With more, it may have undone that on purpose.
+        // The run must have sent about as many writes to the table as a serial run. With fewer, the
+        // actor has skipped its write instead of losing it. With more, it may have undone the write
+        // on purpose.
         let table = column.table().map_or("", |table| table);
         let (matched, attempted) = write_statements(&self.run, table);
         let serial = with_it.clone().map(|s| write_statements(s, table));
@@ -331,8 +382,13 @@ impl Comparison<'_> {
             && !with_it.clone().any(|s| self.keeps_replaced_rows(s, table))
     }
 
-    /// Returns whether `serial` replaces rows of a table with new ones, where the run has the same
-    /// contents under the old keys. Only the author knows whether the identity of a row matters.
+    /// Returns whether the concurrent run has kept rows of `table` that the serial run `serial`
+    /// deletes and creates again, so that the two differ only in generated values such as keys.
+    ///
+    /// For example, one request deletes a profile, and another saves it. The serial run ends with
+    /// the saved profile under a new key, and the concurrent run with the same contents under the
+    /// old key. This is not reported as a lost deletion, because only the user knows whether the
+    /// key matters.
     fn keeps_replaced_rows(&self, serial: &Outcome, table: &str) -> bool {
         let is_generated = |cell: &&Cell| {
             cell.atoms.iter().any(|placed| {
@@ -356,7 +412,8 @@ impl Comparison<'_> {
             && contents(&self.run) == contents(serial)
     }
 
-    /// Returns whether the tables that serial runs write end as in a complete one.
+    /// Returns whether the final rows equal those of a serial run in which every request and
+    /// process has run. Tables that no serial run writes, such as an error log, are not compared.
     fn has_complete_rows(&self) -> bool {
         let is_written = |serial: &Outcome, table: &str| {
             let mut summaries = serial.processes.iter().map(|process| &process.summary);
@@ -371,11 +428,17 @@ impl Comparison<'_> {
         complete.any(|s| self.forms.form(s.stored()) == own)
     }
 
-    /// Compares the run with the closest serial one. Without a `kind`, that decides the kind too.
+    /// Builds the report for a run that does not pass, by describing how it differs from the most
+    /// similar serial run. `failed` is the request or process with an unhandled error, if there is
+    /// one.
+    ///
+    /// If `kind` is `None`, no specific rule has applied. The kind is then `answer` if only
+    /// responses or outputs differ, and `differs` otherwise.
     fn describe(&self, kind: Option<FindingKind>, failed: Option<&Actor>) -> Judgment {
         let is_relevant = |pairing: &Pairing<'_>| kind.is_none() || pairing.serial.is_complete;
         let pairings = self.pairings(false).filter(is_relevant);
-        // The work that a failed request has rolled back is no difference, but its answer is.
+        // If a request has failed and its work was rolled back cleanly, the rows that it did not
+        // write are not worth reporting. Only its response is.
         let is_rolled_back = failed.is_some()
             && self.has_right_data()
             && !self
@@ -392,7 +455,8 @@ impl Comparison<'_> {
             )
         });
         let closest = differences.min_by_key(|(difference, _)| difference.size());
-        // An actor that no serial run has leaves nothing to pair the run with.
+        // There is no closest serial run if this run has a request or process that none of them
+        // has. All its lines then count as differences.
         let (difference, serial) = closest.unwrap_or_else(|| {
             let all = self.run.lines.iter().collect();
             (Difference::new(&self.forms, all, Vec::new()), None)
@@ -427,7 +491,7 @@ impl Comparison<'_> {
                 failure += &format!("; {detail}");
             }
             detail = format!("{}: {failure}", actor.name());
-            // A request is named by its title.
+            // The name of a request is its title, not that of a group, so it stays in both texts.
             detail_without_group = match actor.class.1 {
                 Some(_) => detail.clone(),
                 None => failure,

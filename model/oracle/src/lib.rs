@@ -1,11 +1,47 @@
-//! Decides the result of a concurrent run by comparing its *outcome* with those of the *serial runs*, in
-//! which the processes run one after another.
+//! Decides whether a concurrent run is correct, by comparing it with the *serial runs*, in which
+//! the same processes run one after another.
 //!
-//! The outcome is the final rows, the effects, and the answer of each *actor*, which is a request or a
-//! process. A backend reports these facts as [`Run`]s, and never decides what they mean. An [`Oracle`]
-//! holds the serial runs. It needs no knowledge of the schema, and learns which values are generated from
-//! runs of the same order that disagree on them. [`judge`] applies the rules, which
-//! `docs/reference/results.md` states for users.
+//! A backend (the simulator, or the proxy to a real server) reports what happened as a [`Run`], and
+//! never decides what that means. An [`Oracle`] stores the serial runs, and [`judge`] compares a
+//! concurrent run with them. `docs/reference/results.md` states the rules for users.
+//!
+//! # Terms
+//!
+//! - An *actor* is one HTTP request, or one process that is not an HTTP server.
+//! - An *answer* is the HTTP response to a request, or the exit status and the standard output of a
+//!   process.
+//! - An *effect* is an action outside the database, such as sending a mail or calling a payment
+//!   service.
+//! - The *data* of a run is its changed rows and its effects. Its *outcome* is the data and the
+//!   answers.
+//! - A *turn* is the work of one actor within a serial run. A serial run is *complete* if every
+//!   actor has had its turn. The oracle also stores the state after each earlier turn, as an
+//!   incomplete serial run.
+//! - A value is *generated* if it differs from run to run even without concurrency, like an
+//!   auto-increment key, a UUID or a random token. The oracle needs no knowledge of the schema to
+//!   find such values. It compares repetitions of the same serial order, above all the *perturbed
+//!   run*, in which the database generates other keys.
+//!
+//! # Allowances
+//!
+//! A run passes if its outcome equals that of a serial run. Correct code does not always end like a
+//! serial run, so the judge accepts five kinds of difference, which are called *allowances*:
+//!
+//! - **A request gives way**, which means that it leaves its work undone and tells its client so.
+//!   For example, two requests withdraw 10 from a balance of 100 under optimistic locking. One gets
+//!   204, the other gets 409, and the balance is 90. The run is compared with the serial run that
+//!   has only the first request.
+//! - **A job leaves its work to another.** For example, two copies of a scheduled job call
+//!   `pg_try_advisory_lock`. The one that does not get the lock exits with status 0 and writes
+//!   nothing. The run is compared with the serial run that has only the other copy.
+//! - **A `DELETE` is repeated.** For example, two requests `DELETE /posts/1` both get 204, although
+//!   the second gets 404 in a serial run. The rows must still be those of a complete serial run.
+//! - **A process crashes or pauses.** A crashed process counts as having run either fully or not at
+//!   all. For example, a transfer that is rolled back passes, but one that has only debited the
+//!   first account does not. After a pause, the serial runs with the same pause between two turns
+//!   count too, so a coupon may expire during the pause.
+//! - **A generated value differs.** For example, it does not matter whether an order gets the key 1
+//!   or 2, as long as its items and its response refer to the same key.
 
 mod answer;
 mod contrast;
@@ -99,15 +135,19 @@ impl Event {
 /// What one process did in a run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Participant {
-    /// The name that it shares with the processes that are identical to it.
+    /// The name of the process's *group*, which it shares with all identical processes. For
+    /// example, `worker-1` and `worker-2` are in the group `worker`.
     pub group: Arc<str>,
-    /// Its answer, or one for each request that it has answered if it is an HTTP server. A process that
-    /// has crashed, or that a serial run lacks, has none.
+    /// How the process has ended. An HTTP server has one answer for each request to which it has
+    /// responded instead. The list is empty if the process has crashed, or has not run in an
+    /// incomplete serial run.
     pub answers: Vec<Answer>,
-    /// The number of its commits that wrote a row, even with an equal value. It matters only whether
-    /// this is 0.
+    /// The number of the process's committed transactions that wrote a row, even if they stored the
+    /// values that the row already had. The judge only tests whether this is 0.
     pub writes: u32,
-    /// The effects of its statements. The statements of a server belong to no particular request.
+    /// The conflicts and the committed writes of the process's SQL statements. For an HTTP server,
+    /// this covers all its requests together, because it is not known which request sent a
+    /// statement.
     pub summary: StatementSummary,
 }
 
@@ -120,7 +160,7 @@ pub struct Run {
     pub tables: Vec<Table>,
     /// The events of all processes, in any order.
     pub events: Vec<Event>,
-    /// The processes, in any order.
+    /// What each process did, in any order.
     pub processes: Vec<Participant>,
     /// The server's time at the start, in microseconds since 1970-01-01 UTC.
     pub start_micros: i64,
@@ -129,7 +169,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// Returns the answer of each actor, with the index of its process.
+    /// Iterates over the answers of all processes and HTTP requests, each with the index of its
+    /// process in [`processes`](Self::processes).
     pub fn answers(&self) -> impl Iterator<Item = (usize, &Answer)> {
         let processes = self.processes.iter().enumerate();
         processes.flat_map(|(at, process)| process.answers.iter().map(move |answer| (at, answer)))
@@ -140,11 +181,14 @@ impl Run {
 /// server count as processes.
 #[derive(Clone, Debug)]
 pub struct SerialRun {
-    /// The group of each process, or the title of each request, in the order in which they ran.
+    /// The names of the processes or requests that have run, in the order in which they ran. A
+    /// process is named by its [group](Participant::group), and a request by its title, such as
+    /// `POST /orders`.
     pub order: Vec<Arc<str>>,
-    /// Whether all of them ran.
+    /// Whether every process and request of the case has run. Otherwise, this is the state partway
+    /// through a serial order, such as after the first of two requests.
     pub is_complete: bool,
-    /// The outcome.
+    /// The rows, events and answers at the end of the run.
     pub run: Run,
 }
 

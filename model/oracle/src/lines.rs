@@ -1,5 +1,9 @@
-//! Reduces a run to the rows that it added and removed, its effects and its answers, and splits their
-//! values into atoms, so that a key inside a JSON document or a text is found too.
+//! Converts a run to a list of [`Line`]s: the rows that it added and removed, its effects, and its
+//! answers.
+//!
+//! A line consists of [`Cell`]s, such as the columns of a row. Each cell is split further into
+//! [`Atom`]s, such as the words of a text, so that a generated key is also found inside a JSON
+//! document or a link. The location of an atom is its [`Place`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -14,11 +18,13 @@ use crate::ignore::{Exemption, Ignored};
 use crate::tokens::{self, Token};
 use crate::{Answer, AnswerKind, Event, Run, Table};
 
-/// A number counts as a time if it is this close to the start of the run, in seconds, milliseconds,
-/// microseconds or nanoseconds since 1970.
+/// How close to the start of the run a number must be, in microseconds, to be treated as a Unix
+/// timestamp. The number may count seconds, milliseconds, microseconds or nanoseconds since 1970.
 const EPOCH_WINDOW_MICROS: f64 = 400.0 * DAY_MICROS as f64;
 
-/// A part of a value that is either generated or not.
+/// The smallest part of a value that the judge compares: a number, a time, a UUID, a word or
+/// `NULL`. For example, the text `order 17` has two atoms, so `17` can be recognized as a generated
+/// key while `order` is compared exactly.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Atom {
     Null,
@@ -51,14 +57,18 @@ impl Atom {
     }
 }
 
-/// Where in an outcome an atom is.
+/// The location of an [`Atom`] in the outcome of a run, such as the column `orders.id`, or the
+/// second word of the field `message` in a JSON response. All rows of a table share the same
+/// places.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
     /// See [`Line::table`].
     pub(crate) table: Arc<str>,
     /// The column, the part of a response, or the first word of an effect or of a printed line.
     pub(crate) column: Arc<str>,
-    /// The keys that lead to it in a JSON document, and the position of a word in a text.
+    /// The position within the column's value: the keys that lead to the atom in a JSON document,
+    /// and the index of a word in a text, as in `.user.name#1`. It is empty for a simple value such
+    /// as a number.
     pub(crate) path: String,
 }
 
@@ -68,12 +78,14 @@ pub(crate) struct Cell {
     pub(crate) column: Arc<str>,
     pub(crate) value: Value,
     pub(crate) atoms: Vec<(Place, Atom)>,
-    /// What a finding names if the cell differs.
+    /// The column, the effect or the part of a response that a finding names if this cell differs
+    /// from the serial runs.
     pub(crate) subject: Subject,
 }
 
 impl Cell {
-    /// Each of `atoms` comes with its [path](Place::path).
+    /// Creates a cell. `atoms` are the words, numbers and other parts of `value`, each with its
+    /// [path](Place::path) within the value.
     fn new(
         table: &Arc<str>,
         column: &Arc<str>,
@@ -96,30 +108,37 @@ impl Cell {
     }
 }
 
-/// What a [`Line`] stands for.
+/// The kind of thing that a [`Line`] describes, such as a row or a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Row,
-    /// The sum of the intervals that were added to the times in a column.
+    /// A synthetic line with the sum of the intervals that the run has added to the timestamps in a
+    /// column, as with `expires = expires + '1 second'`.
     Shift,
-    /// How many new values of a column lie after those of another, which is the value of its cell.
+    /// A synthetic line that counts how many new timestamps or keys in one column are greater than
+    /// those in another column, with which a query compares them. The value of its cell is the name
+    /// of that other column, and its atom is the count.
     Order,
     Effect {
         is_call: bool,
     },
-    /// The answer of the actor with this index. The first cell is its status.
+    /// The response or the exit status of the request or process with this index in
+    /// [`Run::answers`]. The first cell is the status.
     Answer(usize),
-    /// A line on the standard output of the actor with this index.
+    /// One line on the standard output of the process with this index in [`Run::answers`].
     Output(usize),
 }
 
-/// One element of an outcome.
+/// One element of the outcome of a run: an added or removed row, an effect such as a mail, a
+/// response, an exit status, or a printed line.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub(crate) source: Source,
-    /// The table of a row. It is empty for an effect, and names the actor of an answer or an output.
+    /// For a row, the name of its table. For an answer or an output, a label that says whose it is,
+    /// such as `a response to POST /orders`. For an effect, it is empty.
     pub(crate) table: Arc<str>,
-    /// 1 if the run added it, and -1 if the run removed it. An update does both.
+    /// 1 if the run added this row, and -1 if the run removed it. An update is a removal of the old
+    /// version and an addition of the new one. All other kinds of line have 1.
     pub(crate) sign: i32,
     pub(crate) cells: Vec<Cell>,
 }
@@ -138,7 +157,8 @@ impl Line {
         }
     }
 
-    /// Returns whether it describes the database.
+    /// Returns whether the line describes a change to the database, as opposed to an effect, an
+    /// answer or the order of two columns.
     pub(crate) fn is_stored(&self) -> bool {
         matches!(self.source, Source::Row | Source::Shift)
     }
@@ -147,7 +167,9 @@ impl Line {
         matches!(self.source, Source::Effect { .. })
     }
 
-    /// Returns the index of the actor whose answer or output it is. Other lines are *data*.
+    /// Returns the index of the request or process whose answer or output this line is. Returns
+    /// `None` for the lines that describe rows and effects, which are together called the *data* of
+    /// a run.
     pub(crate) fn actor(&self) -> Option<usize> {
         match self.source {
             Source::Answer(actor) | Source::Output(actor) => Some(actor),
@@ -163,9 +185,11 @@ pub(crate) fn looks_generated(word: &str) -> bool {
     word.len() >= 16 || (word.len() >= 4 && has(|c| c.is_ascii_digit())) || is_mixed
 }
 
-/// Divides a word into its segments if it is a link, which often has a key or a token among them.
+/// Splits a URL or a path into its segments and separators, so that a key or a token in it, as in
+/// `/share/a1b2`, becomes a word of its own. Any other word stays whole.
 fn link_segments(word: &str) -> impl Iterator<Item = &str> {
-    // A token in Base64 can start with a slash too.
+    // A Base64 token can start with a slash too, so a word counts as a path only if its first
+    // segment does not look random.
     let first = word
         .strip_prefix('/')
         .and_then(|rest| rest.split('/').next());
@@ -178,30 +202,37 @@ fn link_segments(word: &str) -> impl Iterator<Item = &str> {
         })
 }
 
-/// Returns whether a key of a JSON object is a name, and therefore not generated.
+/// Returns whether a key of a JSON object consists only of letters and underscores. Such a key is
+/// assumed to be a fixed field name, and not a generated value such as an ID.
 fn is_name(key: &str) -> bool {
     key.chars().all(|c| c.is_alphabetic() || c == '_')
 }
 
-/// Returns the word that tells the kind of an effect or of a printed line, which may be empty.
+/// Returns the first word of an effect or of a printed line, which serves as its category, such as
+/// `POST` or `sent`. The result is empty if the text does not start with a letter, or if the word
+/// looks like a random token.
 fn first_word(text: &str) -> &str {
     let word = text.split(|c: char| !c.is_alphabetic()).next();
     word.filter(|word| !looks_generated(word))
         .unwrap_or_default()
 }
 
-/// Splits the values of one run.
+/// Converts the rows, effects and answers of one run to [`Line`]s, and splits their values into
+/// words, numbers, times and UUIDs.
 pub(crate) struct Splitter<'a> {
     pub(crate) ignored: &'a Ignored,
     pub(crate) start_micros: i64,
-    /// Whether the values are parts of an answer. A page or a list often has a token beside the value
-    /// that matters, so markup and the slashes of a link separate words too, and each item of an array has
-    /// its own place.
+    /// Whether the values come from a response or an output, which are split more finely. HTML
+    /// markup and the slashes of a link then also separate words, and each item of an array has its
+    /// own location. Otherwise, ignoring a random token would also hide its neighbor, such as the
+    /// 101 in `<input value='TOKEN'><b>101</b>`.
     pub(crate) is_answer: bool,
 }
 
 impl Splitter<'_> {
-    /// Returns what a run has changed, and what its actors have answered.
+    /// Returns a line for each row that a run has added or removed, for each effect, for each
+    /// response or exit status, and for each printed line. Ignored tables, columns and events are
+    /// omitted.
     pub(crate) fn changes(&self, run: &Run) -> Vec<Line> {
         let mut lines = Vec::new();
         let is_dropped = |old: &&Table| run.tables.iter().all(|new| new.name != old.name);
@@ -236,7 +267,8 @@ impl Splitter<'_> {
         lines
     }
 
-    /// Splits some rows of a table, unless it is ignored.
+    /// Converts rows of a table to lines with the given `sign`, which is 1 for added rows and -1
+    /// for removed ones. Ignored columns are omitted, and an ignored table gives no lines.
     pub(crate) fn lines<'r>(
         &self,
         table: &Table,
@@ -291,17 +323,19 @@ impl Splitter<'_> {
             Some(_) => Subject::Status,
             None => Subject::ExitStatus,
         };
-        // A status is never generated, so it is not split.
+        // A status is never a generated value, so keep it as one word that is compared exactly.
         let mut status = self.cell(&table, &"status".into(), &Value::Null, subject);
         status.value = match answer.http_status {
             Some(status) => Value::Int(status.into()),
             None => Value::Text(Arc::clone(&answer.text)),
         };
         status.atoms[0].1 = Atom::Word(status.value.to_string().into());
-        // Responses with different statuses have different fields and words.
+        // Include the status in the location of the body. A success and an error have different
+        // contents, so what varies in one says nothing about the other.
         let page: Arc<str> = format!("{table}, status {}", status.value).into();
         let mut cells = vec![status];
-        // The body of an error page describes the error, which `Answer::is_like` compares.
+        // The body of an unhandled error is only a description of that error, so it is not
+        // compared. `Answer::is_like` decides whether two such errors are the same.
         if answer.request.is_some() && answer.kind != AnswerKind::Unhandled {
             if let Some(location) = &answer.location {
                 let words = Value::text(location.0.replace('/', " / ").replace('?', " ? "));
@@ -328,7 +362,9 @@ impl Splitter<'_> {
         let cell = |(key, field): (String, serde_json::Value)| {
             let mut atoms = Vec::new();
             self.split_json(&field, "", &mut atoms);
-            // A masked number is a string, and must have the place of the number.
+            // Give a JSON number the same path as the first word of a string. If the number varies,
+            // another run has the string placeholder `VARIES` there, and the two must have the same
+            // location.
             for (path, _) in atoms.iter_mut().filter(|(path, _)| !path.contains('#')) {
                 path.push_str("#0");
             }
@@ -418,7 +454,8 @@ impl Splitter<'_> {
                 let mut members = Vec::from_iter(members);
                 members.sort_by_key(|(key, _)| *key);
                 for (key, member) in members {
-                    // A key can be generated too, so it is part of the path only if it is a name.
+                    // A JSON key can itself be generated, such as an ID. Only a key that looks like
+                    // a field name becomes part of the path.
                     let path = format!("{path}.{}", if is_name(key) { key } else { "*" });
                     self.split_text(key, &format!("{path}:"), atoms);
                     self.split_json(member, &path, atoms);
@@ -469,7 +506,8 @@ impl Splitter<'_> {
     }
 }
 
-/// Returns the multiset difference of two lists of rows or values.
+/// Returns the elements of `rows` that are not in `others`, counting duplicates. An element that
+/// occurs three times in `rows` and once in `others` is returned twice.
 pub fn without<'a, T: Eq + Hash>(rows: &'a [T], others: &'a [T]) -> impl Iterator<Item = &'a T> {
     let mut counts: HashMap<&T, usize> = HashMap::new();
     for row in others {

@@ -1,5 +1,6 @@
-//! The parts of an outcome that are not compared, because they differ between runs of the same serial
-//! order in more than generated values.
+//! The parts of an outcome that are excluded from comparison (*masked*), because they differ
+//! between runs of the same serial order in ways that no generated key or token explains. Examples
+//! are a "tip of the day" in a response, and a random text of varying length in a column.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,14 +14,19 @@ use crate::overwrites::Column;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Masks {
-    /// Each has the [table](Line::table) of an answer or an output, and one of its parts.
+    /// The parts of responses and outputs that are not compared. Each entry consists of the label
+    /// that says whose answer it is (see [`Line::table`]), and the part, such as one field of a
+    /// JSON body.
     answers: BTreeSet<(Arc<str>, Subject)>,
-    /// The texts and lists in rows and effects whose length varies, so that a position in them means
-    /// nothing. Each has the subject of its cell, since the effects of one kind share their places.
+    /// The texts and lists in rows and effects that are not compared, because their length varies
+    /// between runs, so that they cannot be compared word by word. The [`Subject`] is needed as
+    /// well because all effects that start with the same word have the same [`Place`], such as
+    /// `POST /charges` and `POST /mail`.
     texts: BTreeSet<(Place, Subject)>,
 }
 
-/// Returns the place of the whole text that has a word at `place`.
+/// Returns the location of a whole text, given the location of one of its words. It removes the
+/// word's position, such as `#3`, from the path.
 fn whole_text(place: &Place) -> Place {
     let path = place.path.split('#').next().unwrap_or_default();
     Place {
@@ -31,7 +37,8 @@ fn whole_text(place: &Place) -> Place {
 }
 
 impl Masks {
-    /// Masks the parts in which two runs of the same order differ.
+    /// Excludes from comparison the parts of responses and outputs in which `base` and `repeated`,
+    /// two runs of the same serial order, differ by more than generated values.
     pub(crate) fn learn(&mut self, forms: &Canonicalizer<'_>, base: &[Line], repeated: &[Line]) {
         let ours = base.iter().map(|line| (line, 1));
         let signed = ours.chain(repeated.iter().map(|line| (line, -1)));
@@ -39,7 +46,8 @@ impl Masks {
             .clone()
             .filter(|(line, _)| matches!(line.source, Source::Answer(_)));
         let statuses = answers.map(|(line, sign)| (forms.erased_cell(&line.cells[0]), sign));
-        // The actors have taken other branches, which says nothing about the pages of each branch.
+        // If the statuses differ, the two runs took different branches. Their bodies then differ
+        // for that reason, and not because they contain varying text.
         if !count(statuses).is_empty() {
             return;
         }
@@ -53,14 +61,15 @@ impl Masks {
         }
     }
 
-    /// Masks the texts in rows and effects that have different numbers of words in two runs of the same
-    /// order with the same keys.
+    /// Excludes from comparison the texts in rows and effects that have different numbers of words
+    /// in `base` and `repeated`, which are two runs of the same serial order with the same keys.
     pub(crate) fn learn_lengths(&mut self, base: &[Line], repeated: &[Line]) {
         let ours = base.iter().map(|line| (line, line.sign));
         let signed = ours.chain(repeated.iter().map(|line| (line, -line.sign)));
         let data = signed.filter(|(line, _)| line.actor().is_none());
         let cells = data.flat_map(|(line, sign)| line.cells.iter().map(move |cell| (cell, sign)));
-        // The actors have taken other branches, which says nothing about the texts of each branch.
+        // If the numbers of rows or effects differ, the two runs took different branches. Their
+        // word counts then differ for that reason, and not because a text varies.
         if !count(cells.clone().map(|(cell, sign)| (&cell.subject, sign))).is_empty() {
             return;
         }
@@ -73,7 +82,8 @@ impl Masks {
         }
     }
 
-    /// Removes the masked parts from the lines of a run.
+    /// Removes the parts that are excluded from comparison from the rows, effects and answers of a
+    /// run.
     pub(crate) fn apply(&self, lines: &mut Vec<Line>) {
         if !self.texts.is_empty() {
             for cell in lines.iter_mut().flat_map(|line| &mut line.cells) {
@@ -95,8 +105,9 @@ impl Masks {
         });
     }
 
-    /// Returns the masked columns of the tables whose rows a serial run changes. A lost update there
-    /// leaves no trace in the outcome.
+    /// Returns the columns that are excluded from comparison, and whose table has rows that a
+    /// serial run updates or deletes. A lost update in such a column would not show in the outcome,
+    /// so the judge must check the order of its reads and writes instead.
     pub(crate) fn updated_columns(&self, samples: &[Sample]) -> Vec<Column> {
         let is_updated = |place: &&Place| {
             samples

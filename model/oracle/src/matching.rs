@@ -1,5 +1,10 @@
-//! Finds the serial runs whose outcome a concurrent run may have: the complete ones, and those that lack
-//! only actors that gave way or crashed.
+//! Finds the serial runs whose outcome a concurrent run is allowed to have.
+//!
+//! A concurrent run may always end like a complete serial run. It may also end like a serial run
+//! that omits some *actors* (requests or processes), if each of those has crashed or has *given
+//! way*. To give way is to leave one's work undone because of a concurrent actor, in a manner that
+//! is safe. For example, a request loses an optimistic lock, writes nothing, and responds with 409,
+//! so that its client knows to try again. [`Excuse`] lists the accepted cases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,32 +16,46 @@ use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::summary::{Conflict, Conflicts};
 use crate::{AnswerKind, Oracle};
 
-/// A concurrent run beside the serial ones.
+/// A concurrent run, together with the serial runs and the rules for values that it is compared
+/// with.
 pub(crate) struct Comparison<'a> {
     pub(crate) oracle: &'a Oracle,
     pub(crate) forms: Canonicalizer<'a>,
     pub(crate) run: Outcome,
 }
 
-/// The lines that must be equal if a concurrent run has the outcome of one serial run.
+/// A candidate match between the concurrent run and one serial run. `ours` has the rows, effects
+/// and answers of the concurrent run, and `theirs` those of `serial`. Both omit the answers that
+/// need not be compared. The runs match if the two lists are equal apart from generated values.
 pub(crate) struct Pairing<'a> {
     pub(crate) serial: &'a Sample,
     pub(crate) ours: Vec<&'a Line>,
     pub(crate) theirs: Vec<&'a Line>,
 }
 
-/// Why a serial run need not have an actor.
+/// A reason why a request or process of a concurrent run may have left its work undone. The run can
+/// then be compared with a serial run that omits it, and its answer is not compared.
+///
+/// Most reasons are provisional, and [`Comparison::are_excused`] checks their further conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excuse {
-    /// It has given way, and nothing about the other actors is needed to show that.
+    /// The request or process may be omitted without further conditions. For example, a request has
+    /// responded with 409, which asks its client to try again, or a job has failed to get a
+    /// try-lock and has written nothing.
     GaveWay,
-    /// It is a request that has reported a failure. It has given way if one of the conflicts of its
-    /// server was its own.
+    /// A request has failed with a status that does not ask for a retry, such as 400. It may be
+    /// omitted only if a database conflict explains the failure, such as a unique violation.
+    /// Conflicts are known only for the HTTP server as a whole, so the server must have met one for
+    /// each such request.
     TurnedAway,
-    /// It is a request that has succeeded, but says that it has done something else than usual. It has
-    /// given way if it has missed a lock, and an identical request has done the work.
+    /// A request has succeeded, but its response shows that it did not do its usual work, as in
+    /// `200 {"skipped": true}`. It may be omitted only if its server has missed a lock (a try-lock
+    /// failed, or `SKIP LOCKED` found no row), and an identical request has done the work.
     Skipped,
-    /// It is a `DELETE` request that has succeeded beside an identical one. Only its answer is excused.
+    /// A `DELETE` request has succeeded, as has an identical one. For example, two requests
+    /// `DELETE /posts/1` both get 204, although the second gets 404 in a serial run. Only the
+    /// response may differ: the rows and effects must still equal those of a serial run with both
+    /// requests.
     RepeatedDeletion,
 }
 
@@ -56,7 +75,8 @@ fn subsets<T: Copy>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
     })
 }
 
-/// Returns the keys of the JSON object with which an actor has responded.
+/// Returns the top-level keys of the JSON object in the response to the request with the index
+/// `actor`. The set is empty for any other body.
 fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
     let cells = outcome.lines_from(Source::Answer(actor));
     let subjects = cells.flat_map(|line| &line.cells).map(|cell| &cell.subject);
@@ -65,7 +85,8 @@ fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
 }
 
 impl Comparison<'_> {
-    /// Returns the first actor with an unhandled error that no serial run has.
+    /// Returns the first request or process that has an unhandled error, such as a status 500,
+    /// which it does not have in any serial run.
     pub(crate) fn unhandled_error(&self) -> Option<&Actor> {
         let mut actors = self.run.actors.iter();
         actors.find(|actor| self.has_unhandled_error(actor))
@@ -74,7 +95,8 @@ impl Comparison<'_> {
     fn has_unhandled_error(&self, actor: &Actor) -> bool {
         let is_unhandled = match actor.answer.kind {
             AnswerKind::Accepted => false,
-            // A migration tool may report the error in its own words.
+            // A migration tool may catch the error of a schema change, and exit with a message of
+            // its own instead of a stack trace. The schema change has failed all the same.
             AnswerKind::Refused => self.has_undone_schema_change(actor),
             AnswerKind::Unhandled => true,
         };
@@ -82,9 +104,12 @@ impl Comparison<'_> {
         is_unhandled && !serial.any(|s| s.class == actor.class && actor.answer.is_like(&s.answer))
     }
 
-    /// Returns whether a schema change of a process was rejected, and there is no identical process
-    /// that can have made it instead. A constraint that rejects a write protects the data, but rows
-    /// that reject a constraint leave the deployment undone.
+    /// Returns whether the database has rejected a schema change of this process, and also of every
+    /// identical process, so that none of them has made the change.
+    ///
+    /// This is never an acceptable way to lose a race. If a constraint rejects an `INSERT`, it has
+    /// protected the data. But if a concurrently inserted duplicate makes `ADD UNIQUE` fail, the
+    /// deployment is left unfinished.
     fn has_undone_schema_change(&self, actor: &Actor) -> bool {
         let mut identical = self.run.actors.iter().filter(|a| a.class == actor.class);
         !actor.is_request()
@@ -94,7 +119,9 @@ impl Comparison<'_> {
             })
     }
 
-    /// Returns the number of actors of each class that have crashed before they could answer.
+    /// Returns how many requests or processes of each [`Class`] have crashed before they could
+    /// answer. These are the ones that have an answer in a complete serial run, but not in the
+    /// concurrent run.
     pub(crate) fn unanswered(&self) -> BTreeMap<&Class, i32> {
         let all = self.oracle.complete().take(1).flat_map(|s| &s.actors);
         let answered = self.run.actors.iter().map(|actor| (&actor.class, -1));
@@ -103,14 +130,19 @@ impl Comparison<'_> {
         missing
     }
 
-    /// Returns the serial runs that consist of one actor of a class.
+    /// Returns the serial runs in which only one request or process has run, and it is of this
+    /// [`Class`]. They show what it does when nothing else has touched the database.
     fn runs_alone(&self, class: &Class) -> impl Iterator<Item = &Sample> {
         let samples = self.oracle.samples.iter();
         samples.filter(move |sample| matches!(&sample.actors[..], [only] if only.class == *class))
     }
 
-    /// Returns the kind of each conflict that a process has met, apart from those that its actors also
-    /// meet when they run alone.
+    /// Returns one element for each database [`Conflict`] that concurrency has caused in the
+    /// process with this index.
+    ///
+    /// The conflicts that the process, or its requests, also meet when running alone are
+    /// subtracted. For example, an `UPDATE` that marks notices as read matches no row whenever
+    /// there are none, so it is no evidence of a competing request.
     fn new_conflicts(&self, process: usize) -> Vec<Conflict> {
         let mut remaining = self.run.processes[process].summary.conflicts().clone();
         for actor in self.run.actors.iter().filter(|a| a.process == process) {
@@ -129,10 +161,13 @@ impl Comparison<'_> {
             .collect()
     }
 
+    /// Returns the reason why the request or process with the index `at` may have left its work
+    /// undone, or `None` if its work must be present.
     fn excuse(&self, at: usize) -> Option<Excuse> {
         let actor = &self.run.actors[at];
-        // The error keeps the run from passing. But the client of a request knows that it has failed, so
-        // the rows are right without its work.
+        // An unhandled error always produces a finding, so this only affects its kind. An HTTP
+        // client sees the 500 and can try again, so the rows count as right without the request's
+        // work.
         if self.has_unhandled_error(actor) {
             return actor.has_client().then_some(Excuse::GaveWay);
         }
@@ -156,7 +191,9 @@ impl Comparison<'_> {
 
     fn excuse_of_request(&self, at: usize) -> Option<Excuse> {
         let actor = &self.run.actors[at];
-        // A missing key says nothing to the client, and is often only a value that was not found.
+        // A response looks like the usual one if it has the same status and redirect, and no new
+        // JSON key. A missing key does not tell the client that the work was skipped, since it
+        // often only means that a value was not found.
         let is_as_alone = self.runs_alone(&actor.class).any(|alone| {
             alone.actors[0].answer.text == actor.answer.text
                 && keys(alone, 0).is_superset(&keys(&self.run, at))
@@ -172,8 +209,12 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns whether a response has the redirect, the body or a JSON field that its request gets when it
-    /// does its work. The client may rely on that part, whatever else the response says.
+    /// Returns whether the response to the request with the index `at` has the same redirect, body
+    /// or JSON field as when that request runs alone and does its work.
+    ///
+    /// Such a response is not accepted as a notice that the work was skipped. For example, a client
+    /// that gets `{"report": "paid", "skipped": true}` may read only `report`, and rely on work
+    /// that was not done.
     fn repeats_usual_content(&self, at: usize) -> bool {
         let contents = |outcome: &Outcome, actor: usize| {
             let lines = outcome.lines_from(Source::Answer(actor));
@@ -186,6 +227,14 @@ impl Comparison<'_> {
             .any(|alone| !contents(alone, 0).is_disjoint(&own))
     }
 
+    /// Returns whether the process with the actor index `at` has safely left its work undone. It
+    /// must have met a database conflict that it does not meet alone, and either have exited with a
+    /// failure, or have written nothing and meet one of these conditions:
+    ///
+    /// - It has missed a lock, like a scheduled job whose `pg_try_advisory_lock` returns false.
+    /// - It has met a conflict such as an `UPDATE` that matches no row, and prints a line that no
+    ///   serial run prints, such as `Somebody else was faster`.
+    /// - It is an SQL script, which has no way to report anything.
     fn has_process_given_way(&self, at: usize) -> bool {
         let actor = &self.run.actors[at];
         let conflicts = self.new_conflicts(actor.process);
@@ -195,18 +244,26 @@ impl Comparison<'_> {
         if actor.answer.reports_failure() {
             return true;
         }
-        // A process that goes on to write has ignored its conflict.
+        // A process that succeeds and commits writes despite a conflict has not left its work to
+        // another. It has ignored the conflict.
         if self.run.processes[actor.process].summary.has_written_rows() {
             return false;
         }
-        // After a constraint error, a new line may as well claim that the work had been done before.
+        // An unusual line of output counts as a notice that the work was not done, but not after a
+        // constraint error. There, a line such as `duplicate` may instead claim that the work had
+        // been done before.
         let mut output = self.run.lines_from(Source::Output(at));
         let says_so = conflicts.contains(&Conflict::Overtaken)
             && output.any(|line| !self.oracle.is_familiar(&self.forms, line));
         says_so || actor.answer.is_mute || conflicts.contains(&Conflict::MissedLock)
     }
 
-    /// Returns whether the excuses of some actors can all be true. `data` is the form of the run's data.
+    /// Returns whether all the requests and processes in `absent` may be omitted together. Each is
+    /// given by its index and its [`Excuse`], whose further conditions are checked here. For
+    /// example, two requests to one server that both fail with 400 need two conflicts, and two
+    /// identical requests cannot each leave the work to the other.
+    ///
+    /// `data` is the canonical form of the concurrent run's rows and effects.
     fn are_excused(&self, absent: &[(usize, Excuse)], data: &Form) -> bool {
         let actors = &self.run.actors;
         let has_twin = |at: usize| {
@@ -216,7 +273,8 @@ impl Comparison<'_> {
                     && absent.iter().all(|(gone, _)| *gone != other)
             })
         };
-        // The requests of one server share its conflicts, and each needs one of its own.
+        // Conflicts are recorded for the HTTP server as a whole, not for each request. The server
+        // must have met at least one for each of its omitted requests.
         let has_conflict = |at: usize| {
             let process = actors[at].process;
             let number = |wanted: Excuse| {
@@ -236,15 +294,23 @@ impl Comparison<'_> {
         })
     }
 
-    /// Returns whether the output of an actor counts in full. That of a process that writes rows is taken
-    /// to be a log, in which only a serial line that is printed more often counts.
+    /// Returns whether the whole standard output of a process is compared. That is the case if the
+    /// process writes no rows in any serial run, like a report whose output is its result.
+    ///
+    /// The output of a process that writes rows is treated as a log, which may have additional
+    /// lines such as `retrying`. It differs only if a line from the serial runs, such as `charged`,
+    /// is printed more often.
     fn answers_by_output(&self, actor: &Actor) -> bool {
         let mut serial = self.oracle.samples.iter().flat_map(|s| &s.processes);
         !serial.any(|process| process.group == actor.class.0 && process.writes > 0)
     }
 
-    /// Pairs the answers of the run's actors that are not `absent` with those of the serial actors that
-    /// are not `silent`.
+    /// Collects the rows, effects and answers that must be equal if the concurrent run is to match
+    /// `serial`.
+    ///
+    /// `absent` has the indexes of the requests and processes in the concurrent run that have left
+    /// their work undone. `silent` has the indexes of those in `serial` whose counterparts have
+    /// crashed. The answers of both are omitted.
     fn pair<'p>(&'p self, absent: &[usize], serial: &'p Sample, silent: &[usize]) -> Pairing<'p> {
         let answers = |outcome: &'p Outcome, omitted: &[usize]| -> (Vec<&'p Line>, Vec<&'p Line>) {
             let is_compared = |at: usize| !omitted.contains(&at);
@@ -274,8 +340,14 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns the ways to choose the actors of a serial run that stand for crashed ones, so that the
-    /// others are those of the run that are not `absent`.
+    /// Returns every way to select the requests and processes of `serial` that correspond to
+    /// crashed ones in the concurrent run. Each result is a list of indexes into the actors of
+    /// `serial`.
+    ///
+    /// A crashed process may have done all its work without answering, so `serial` may include it.
+    /// The remaining actors of `serial` must be exactly those that have answered in the concurrent
+    /// run, apart from the ones in `absent`, which have left their work undone. If no selection
+    /// achieves that, the result is empty.
     fn silent_actors(&self, absent: &[usize], serial: &Sample) -> Vec<Vec<usize>> {
         let unanswered = self.unanswered();
         let may_be_silent = |at: &usize| unanswered.contains_key(&serial.actors[*at].class);
@@ -293,8 +365,12 @@ impl Comparison<'_> {
         subsets(candidates).filter(fits).collect()
     }
 
-    /// Returns the run beside each serial run whose outcome it may have, the complete ones first. With
-    /// `has_equal_data`, those that have other rows or effects are left out, which is much faster.
+    /// Returns a [`Pairing`] for each serial run whose outcome the concurrent run is allowed to
+    /// have. The pairings that omit no answer of the concurrent run come first, followed by those
+    /// that omit requests or processes with an [`Excuse`].
+    ///
+    /// If `has_equal_data` is true, serial runs with other rows or effects are skipped, which is
+    /// much faster.
     pub(crate) fn pairings(&self, has_equal_data: bool) -> impl Iterator<Item = Pairing<'_>> {
         let excuses = (0..self.run.actors.len()).filter_map(|at| Some((at, self.excuse(at)?)));
         let data = self.forms.form(self.run.data());
@@ -312,7 +388,9 @@ impl Comparison<'_> {
         })
     }
 
-    /// Returns whether everything observable is as in a serial run.
+    /// Returns whether the concurrent run passes the comparison: it has no new unhandled error, and
+    /// its rows, effects and answers all equal those of one serial run. That serial run may omit
+    /// the requests and processes that have crashed or have an [`Excuse`].
     pub(crate) fn is_serial(&self) -> bool {
         let is_equal =
             |pairing: Pairing<'_>| self.forms.form(pairing.ours) == self.forms.form(pairing.theirs);

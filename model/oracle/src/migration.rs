@@ -1,9 +1,12 @@
-//! Judges the processes that run beside a *migration*.
+//! Judges the requests and processes that run concurrently with a *migration*, which is a process
+//! that changes the schema in a serial run.
 //!
-//! A migration is a process that changes the schema in a serial run. An actor that works on the old
-//! schema must work after a migration, and also in the middle of it. A serial run in which it fails after
-//! one therefore excuses nothing, and is itself the evidence of a finding. Likewise, a migration that works
-//! alone must work on the rows that the other actors leave.
+//! Code that works on the old schema must also work after the migration, and in the middle of it.
+//! Ordinarily, a failure is acceptable if a serial run has it too, but that does not apply here.
+//! For example, a migration adds a required column, and the running release then fails to insert
+//! rows even without concurrency. That serial run is itself the evidence for a finding.
+//!
+//! Likewise, a migration that works alone must work on the rows that the other processes leave.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +23,8 @@ use crate::{
     Answer, AnswerKind, Contrast, Differences, Judgment, Oracle, Participant, Run, SerialRun,
 };
 
-/// A sign that an actor has not done its work.
+/// Evidence that a request or process has not done its work. `class` says which one, and `sign` how
+/// it has failed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Symptom {
     class: Class,
@@ -29,9 +33,11 @@ struct Symptom {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Sign {
-    /// An unhandled error, or one that has stopped a script, with the summary of the answer.
+    /// An unhandled error, or a constraint violation that has stopped an SQL script. The text
+    /// summarizes the answer, such as `500` or `error 23502`.
     Error(Arc<str>),
-    /// Another failure, with the summary of the answer.
+    /// A failure that the program has reported on purpose. The text summarizes the answer, such as
+    /// `409`.
     Refusal(Arc<str>),
     /// A statement on this table has failed, and the process has written nothing to it.
     DroppedWrite(Arc<str>),
@@ -52,7 +58,11 @@ impl Sign {
     }
 }
 
-/// Returns the symptoms of a process, apart from those that the case accepts.
+/// Returns the evidence that a process, or any of its requests, has not done its work. Failures
+/// that are [acceptable](Answer::is_excused), as after an injected fault, are omitted.
+///
+/// If the process reports no failure, this looks for errors that it has swallowed: a statement on a
+/// table has failed, and the process has not written or read that table in another way.
 fn symptoms(process: &Participant) -> Vec<Symptom> {
     let symptom = |request: Option<Arc<str>>, sign| Symptom {
         class: (Arc::clone(&process.group), request),
@@ -89,9 +99,13 @@ fn count_symptoms(run: &Run) -> BTreeMap<Symptom, i32> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Migrations {
     groups: BTreeSet<Arc<str>>,
-    /// The symptoms that occur more often after a migration than on the old schema, each with its
-    /// greatest number on the old schema. Two requests that insert one key have one failure there too.
-    /// The symptoms of a migration itself are compared with those that it has without requests.
+    /// The failures that a migration causes even without concurrency. These occur more often in
+    /// some serial run with a migration than in any without one.
+    ///
+    /// Each maps to the highest number of times that it occurs without a migration, which need not
+    /// be 0. For example, one of two requests that insert the same key fails on the old schema too.
+    /// For a failure of the migration itself, the number is that of the runs in which only
+    /// migrations have run.
     breakages: BTreeMap<Symptom, i32>,
 }
 
@@ -102,7 +116,8 @@ impl Migrations {
             breakages: BTreeMap::new(),
         };
         let runs = || serial.iter().map(|serial_run| &serial_run.run);
-        // A failure is not blamed on a program that has only made sure of its tables.
+        // If the only "migration" is a program that runs `CREATE TABLE IF NOT EXISTS` at startup,
+        // do not blame it for the failures of others.
         let mut processes = runs().flat_map(|run| &run.processes);
         if !processes
             .any(|process| migrations.includes(process) && process.summary.has_changed_schema())
@@ -112,8 +127,8 @@ impl Migrations {
         let counts = Vec::from_iter(runs().map(count_symptoms));
         let mut breakages = BTreeMap::new();
         for (symptom, number) in counts.iter().flatten() {
-            // A migration is compared with its runs without requests, and a request with those without
-            // migrations.
+            // Count how often the failure occurs when the other side is absent: for a migration, in
+            // the runs without requests, and for a request, in the runs without migrations.
             let is_of_migration = migrations.groups.contains(&symptom.class.0);
             let undisturbed = runs().zip(&counts).filter(|(run, _)| {
                 let mut ended = run.answers().map(|(at, _)| &run.processes[at]);
@@ -138,9 +153,13 @@ impl Migrations {
     }
 }
 
-/// Returns the groups that change the schema in a serial run. If there are none, returns those that add a
-/// table with `IF NOT EXISTS` when they run alone, which an application may also do when it starts.
-/// A server is not among them, because its statements include those of its requests.
+/// Returns the names of the process groups that count as migrations, which are those that change
+/// the schema in a serial run.
+///
+/// `CREATE TABLE IF NOT EXISTS` is weaker evidence, since an application may run it at every start.
+/// A group that adds a table in that way when it runs alone counts only if no group changes the
+/// schema otherwise. An HTTP server never counts, because its statements cannot be separated from
+/// those of its requests.
 fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
     let mut groups = BTreeSet::new();
     let mut creators = BTreeSet::new();
@@ -162,8 +181,11 @@ fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
     &groups - &servers
 }
 
-/// Returns whether `process` has done the work that is missing with `symptom`. Code that needs the new
-/// schema has not.
+/// Returns whether `process` is of the group that `symptom` concerns, and has managed what failed
+/// there: it has answered without an unhandled error, or has written or read the table.
+///
+/// Callers use this to check that the code worked before the migration. Code that needs the new
+/// schema fails on the old one, so the migration has not broken it.
 fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
     let (group, request) = &symptom.class;
     let is_handled =
@@ -183,9 +205,13 @@ impl Oracle {
         all.filter(move |process| *process.group == *group)
     }
 
-    /// Returns whether a migration can have caused the `error` that stops a script of this `group`. It
-    /// is then for the [judge](crate::judge()), even if it calls the SQL invalid. Otherwise,
-    /// [invalid SQL](DbError::is_invalid_sql) is a mistake in the script.
+    /// Returns whether a migration can have caused the `error` at which an SQL script of the
+    /// process group `group` has stopped. An example is "column does not exist" after the migration
+    /// has renamed the column.
+    ///
+    /// If so, the caller should let the [judge](crate::judge()) assess the run, even if the error
+    /// indicates [invalid SQL](DbError::is_invalid_sql). Otherwise, invalid SQL is a mistake in the
+    /// script.
     pub fn blames_schema_change(&self, group: &str, error: &DbError) -> bool {
         let text = error_text(&error.code);
         let symptom = Symptom {
@@ -199,8 +225,12 @@ impl Oracle {
             || (!self.migrations.groups.is_empty() && answers.all(|answer| answer.text != text))
     }
 
-    /// Returns the finding for an actor of `run` that works on the old schema, but fails as it does in
-    /// a serial run after a migration. The actor can also be a migration that fails after a request.
+    /// Returns a finding if `run` has a failure that a migration causes even without concurrency.
+    /// For example, a request works on the old schema, but gets status 500 once the migration has
+    /// renamed a column.
+    ///
+    /// This also covers a migration that works alone but fails after a request, such as
+    /// `SET NOT NULL` after the request has inserted a null.
     pub(crate) fn breakage(&self, run: &Run) -> Option<Judgment> {
         let Migrations { groups, breakages } = &self.migrations;
         if breakages.is_empty() {
@@ -266,9 +296,13 @@ impl Oracle {
         })
     }
 
-    /// Returns whether the process at an index has violated a constraint in the middle of a migration,
-    /// which is not to be turned away. In no serial run does it violate such a constraint, and no rival's
-    /// rows can explain the violation.
+    /// Returns whether the process with the index `at` has violated a constraint only because it
+    /// ran in the middle of a migration. Ordinarily a constraint violation is an acceptable way to
+    /// lose a race, but this one is not.
+    ///
+    /// Two conditions must be met. The process has no such violation in any serial run. And the
+    /// violation cannot be due to the rows of another request or process: either no other has
+    /// written, or the constraint is `NOT NULL` or a `CHECK` that the migration names.
     pub(crate) fn is_rejected_by_migration(&self, processes: &[Participant], at: usize) -> bool {
         let own = &processes[at];
         let is_migration = |process: &Participant| self.migrations.includes(process);
@@ -277,11 +311,13 @@ impl Oracle {
             return false;
         }
         let has_rival = processes.iter().enumerate().any(|(other, process)| {
-            // The requests of a server are each other's rivals.
+            // An HTTP server that handles several requests can also conflict with itself.
             let has_other_actor = other != at || process.answers.len() > 1;
             has_other_actor && process.writes > 0 && !is_migration(process)
         });
-        // Code that writes a null violates first the check that a migration adds, and then `NOT NULL`.
+        // Treat all violations other than unique ones as the same failure. Code that writes a null
+        // first violates the temporary `CHECK` that a migration adds, and in a serial run the final
+        // `NOT NULL`.
         let is_serial = |violation: &Violation| {
             let identical = self.serial_processes(&own.group);
             let mut serial = identical.flat_map(|process| process.summary.violations());
@@ -298,11 +334,16 @@ impl Oracle {
         violations.any(|violation| is_caused(violation) && !is_serial(violation))
     }
 
-    /// Returns the code of the conflict that has stopped the script at an index, if the script may not
-    /// give way to it.
+    /// Returns the error code if the SQL script with the index `at` has stopped at a conflict that
+    /// must count as an unhandled error. Ordinarily, a script may stop at a conflict with another
+    /// transaction. There are two exceptions:
     ///
-    /// A migration that stops leaves a deployment undone, and so does any schema change that fails. They
-    /// may give way only to a lock timeout, which is how they ask to do so.
+    /// - A migration, or a script whose schema change has failed, stops at a constraint violation
+    ///   or a serialization failure that it has in no serial run. That leaves the deployment
+    ///   unfinished. A lock timeout remains acceptable, because a migration sets one in order to
+    ///   give up.
+    /// - Another script stops at a constraint violation that [the migration has
+    ///   caused](Self::is_rejected_by_migration).
     fn intolerable_conflict<'a>(&self, processes: &'a [Participant], at: usize) -> Option<&'a str> {
         use ErrorClass::{Constraint, Serialization, Unique};
         let process = &processes[at];
@@ -323,8 +364,10 @@ impl Oracle {
         is_intolerable.then_some(code)
     }
 
-    /// Returns `run` with an unhandled error as the answer of each script that has stopped at an
-    /// [intolerable conflict](Self::intolerable_conflict).
+    /// Returns `run` with the answers of some SQL scripts changed to an unhandled error. These are
+    /// the scripts that have stopped at a conflict which is [not
+    /// acceptable](Self::intolerable_conflict) because it involves a schema change, such as a
+    /// migration whose `ADD UNIQUE` has found a duplicate.
     pub(crate) fn with_rejections_unhandled<'a>(&self, run: &'a Run) -> Cow<'a, Run> {
         let mut result = Cow::Borrowed(run);
         for at in 0..run.processes.len() {

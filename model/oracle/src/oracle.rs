@@ -21,36 +21,50 @@ use crate::varying::VARIES;
 use crate::volatility::Volatility;
 use crate::{Run, SerialRun, describe, fences, judge};
 
-/// The distance up to which two times are equal even if the runs took no time, in microseconds. The
-/// clock of a program may be ahead of the server's.
+/// The base tolerance for comparing two timestamps, in microseconds. The duration of the runs is
+/// added to it. Some tolerance is needed even if the runs took no time, because the clock of a
+/// program may be ahead of the database server's.
 const TIME_TOLERANCE_MICROS: f64 = 9e5;
 
-/// The same if times that a program or a column rounds to seconds can differ.
+/// The base tolerance for comparing two timestamps, in microseconds, if rounding to whole seconds
+/// can separate them. For example, a column without fractions stores 10:00:00.99 and 10:00:01.01 as
+/// different seconds.
 const ROUNDED_TIME_TOLERANCE_MICROS: f64 = 2e6;
 
-/// The part of each second, in microseconds, in which all readings are rounded alike, even on a clock
-/// that is a little ahead. Simulated runs of programs lie within it unless they sleep.
+/// The length of the start of each second, in microseconds, within which all clock readings round
+/// to the same second, even on a clock that is slightly ahead. If all runs fall within this span,
+/// rounding cannot separate their timestamps, so the smaller tolerance applies. That is the case
+/// for programs on the simulator, unless they sleep.
 const QUIET_FRACTION_MICROS: i64 = 50_000;
 
-/// How often a serial order is repeated to tell whether a truth value, or the length of a token, is
-/// random. A fair choice between two is the same in all of them once in 65,536 cases.
+/// How often a serial order is repeated to find out whether a boolean, or the length of a token, is
+/// random. Such a value has few alternatives, so it often repeats by chance. A fair coin gives the
+/// original result in all 16 repetitions only once in 65,536 cases.
 const FLAG_REPETITIONS: usize = 16;
 
-/// The same for another value, which has more alternatives.
+/// How often a serial order is repeated to find out whether a value other than a boolean is random.
+/// Such a value has more alternatives, so fewer repetitions are needed to see it change.
 const VALUE_REPETITIONS: usize = 4;
 
-/// The serial runs of some processes, with which [`judge`](crate::judge) compares a concurrent run.
+/// The reference for correct behavior: the outcomes that some processes have when they run one
+/// after another, and what has been learned about the values that vary between such runs, such as
+/// generated keys. [`judge`](crate::judge) compares a concurrent run with it.
 #[derive(Clone, Debug)]
 pub struct Oracle {
     pub(crate) ignored: Ignored,
     pub(crate) samples: Vec<Sample>,
-    /// The number of samples, from the first on, in which the clock has not jumped.
+    /// The number of leading elements of `samples` in which the clock has not jumped forward.
+    /// Serial runs with such a jump are appended later, by [`Self::with_serial_runs`].
     undisturbed_samples: usize,
-    /// The form of the data of each sample.
+    /// The canonical [`Form`] of the rows and effects of each serial run, in the order of
+    /// `samples`.
     pub(crate) data_forms: Vec<Form>,
-    /// The lines of all samples, with their generated values erased.
+    /// A hash of every row, effect, answer and printed line that some serial run has produced.
+    /// Generated values, such as keys and tokens, do not affect the hashes.
     familiar: BTreeSet<u64>,
-    /// The columns in which the outcome cannot show a lost update.
+    /// The columns in which a lost update would not show in the final rows, such as a column that
+    /// each request overwrites with a new random token. For these, the judge examines the order of
+    /// the reads and writes instead.
     pub(crate) watched: BTreeSet<Column>,
     pub(crate) migrations: Migrations,
     volatility: Volatility,
@@ -58,11 +72,12 @@ pub struct Oracle {
     shifts: Shifts,
     orders: Orders,
     anchors: Anchors,
-    /// The first start and the last end of the serial runs.
+    /// The earliest start and the latest end of the serial runs, in microseconds since 1970.
     period: (i64, i64),
     /// See [`Canonicalizer::erases_times`].
     erases_times: bool,
-    /// The changes of the perturbed run, and of the other repetitions.
+    /// The changed rows, effects and answers of each repetition of the first complete serial run.
+    /// The first element is the perturbed run, in which the database generated other keys.
     repetitions: Vec<Vec<Line>>,
     instability: Option<String>,
 }
@@ -71,6 +86,8 @@ fn data(lines: &[Line]) -> impl Iterator<Item = &Line> + Clone {
     lines.iter().filter(|line| line.actor().is_none())
 }
 
+/// Returns how far apart two timestamps may be and still count as equal, in microseconds, for runs
+/// that all took place between `start` and `end`.
 fn time_tolerance((start, end): (i64, i64)) -> f64 {
     let duration = end - start;
     let tolerance = if start.rem_euclid(1_000_000) + duration < QUIET_FRACTION_MICROS {
@@ -81,8 +98,12 @@ fn time_tolerance((start, end): (i64, i64)) -> f64 {
     tolerance + duration as f64
 }
 
-/// Delays the readings of the clock that a run has stored. Those of a run that precedes the serial ones
-/// may otherwise be closer to a time in the initial rows than to the readings of the serial runs.
+/// Adds `delay_micros` to each timestamp in `lines` that `run` has read from the clock, which is
+/// any new timestamp between its start and its end.
+///
+/// This is for a run that took place before the serial runs. Each timestamp is matched with the
+/// nearest one that the serial runs know. Without the delay, that could be a timestamp in the
+/// initial rows instead of the corresponding clock reading.
 fn postpone(lines: &mut [Line], run: &Run, delay_micros: i64) {
     let removed = lines.iter().filter(|line| line.sign < 0);
     let old = BTreeSet::from_iter(removed.flat_map(Line::atoms).map(|(_, atom)| atom.clone()));
@@ -99,15 +120,24 @@ fn postpone(lines: &mut [Line], run: &Run, delay_micros: i64) {
 }
 
 impl Oracle {
-    /// Learns the acceptable outcomes.
+    /// Learns the acceptable outcomes from runs in which the processes ran one after another.
     ///
-    /// `serial` holds the outcome after every prefix of every order, including the empty one. Runs
-    /// of the same order by different instances reveal tokens and identities, so it should hold
-    /// several if there are any. Its first complete run is the one that `repetitions` repeat. The
-    /// first of those is the *perturbed run*, which has the same instances and seeds, but keys that
-    /// are about 1,000 higher, by another amount for each table. Without it, generated keys are
-    /// compared exactly. Any others have the keys of that run. They show how far
-    /// [fractions vary](Self::has_varying_fractions), and whether it is [unstable](Self::instability).
+    /// `serial` has the outcome after every prefix of every order, including the empty prefix. For
+    /// two requests A and B, these are the outcomes after nothing, A, A then B, B, and B then A. If
+    /// there are identical processes, it should have the same order several times, run by different
+    /// instances. Comparing those reveals random tokens and values that identify a process, such as
+    /// its ID.
+    ///
+    /// `repetitions` are further runs of the first complete order in `serial`. The first of them is
+    /// the *perturbed run*. It has the same instances and random seeds, but the database generates
+    /// keys that are about 1,000 higher, by a different amount for each table. That reveals which
+    /// values are generated keys. Without it, keys are compared exactly. Any further repetitions
+    /// have the same keys as the original run. They show how far [fractions
+    /// vary](Self::has_varying_fractions), and whether the outcome is
+    /// [unstable](Self::instability).
+    ///
+    /// `ignore` lists the tables and columns that are not compared, each as `TABLE` or
+    /// `TABLE.COLUMN`.
     ///
     /// # Errors
     /// Returns a message if an entry of `ignore` names no table and no column, unless it ends with `?`.
@@ -148,7 +178,8 @@ impl Oracle {
         let sample =
             |serial: &SerialRun| Sample::new(serial, splitter(&serial.run).changes(&serial.run));
         let mut samples: Vec<Sample> = serial.iter().map(sample).collect();
-        // A setup that runs again for each run may generate values too.
+        // If the setup is executed again for each run, the initial rows can contain generated
+        // values too. Only the values that all runs start with count as fixed.
         let mut starts: Vec<&Run> = runs().collect();
         starts.dedup_by(|a, b| Arc::ptr_eq(&a.initial, &b.initial) || a.initial == b.initial);
         let atoms = |run: &Run| -> BTreeSet<_> {
@@ -205,7 +236,10 @@ impl Oracle {
             repetitions: repeated.clone(),
             instability: None,
         };
-        // A column that refers to several tables makes their keys coincide by chance.
+        // The perturbed run must equal the original once keys are renamed. It may not if one column
+        // holds the keys of several tables: in the original run, two tables both have a key 1,
+        // which looks like a reference. In that case, ignore generated values altogether instead of
+        // following their references.
         if oracle.disagreement(repeated.first()).is_some() {
             oracle.volatility.rename_nothing();
             oracle.instability = oracle.find_instability();
@@ -214,8 +248,10 @@ impl Oracle {
         Ok(oracle.refreshed())
     }
 
-    /// Learns which values are generated in other orders than the first. Each of `perturbed` repeats a
-    /// complete serial run, as the perturbed run of [`new`](Self::new) does.
+    /// Learns which values are generated in the serial orders other than the first, where the
+    /// processes may take other branches and write other columns. Each element of `perturbed`
+    /// repeats one complete serial run with other generated keys, like the perturbed run of
+    /// [`new`](Self::new).
     #[must_use]
     pub fn with_other_orders(mut self, perturbed: &[SerialRun]) -> Oracle {
         for serial in perturbed {
@@ -229,9 +265,12 @@ impl Oracle {
         self.refreshed()
     }
 
-    /// Returns the oracle for the runs in which the clock has jumped. It erases the values that depend
-    /// on the clock: the times that the jump can explain, numbers that are computed from the time, and the count of expired leases in a
-    /// fencing token.
+    /// Returns a more lenient copy of the oracle, for judging runs in which the clock has jumped
+    /// forward, as it does when a process is paused for an hour.
+    ///
+    /// The copy ignores the values that such a jump changes even in correct code. These are
+    /// timestamps that are off by no more than the jump, numbers that are computed from the time,
+    /// and the extra increments of a fencing token that come from taking over an expired lease.
     #[must_use]
     pub fn after_clock_jump(&self) -> Oracle {
         let oracle = Oracle {
@@ -241,9 +280,13 @@ impl Oracle {
         oracle.refreshed()
     }
 
-    /// Also accepts the outcomes of `serial`, which are the runs of all orders with a jump of the clock
-    /// before the same turn, such as the second. Like those of [`new`](Self::new), they include the
-    /// prefixes.
+    /// Adds serial runs in which the clock jumps forward between two processes, and accepts their
+    /// outcomes too. For example, a coupon may expire between the first request and the second,
+    /// which is then correctly rejected.
+    ///
+    /// `serial` has the runs of all orders with the jump at the same position, such as before the
+    /// second process. As for [`new`](Self::new), it includes the outcome after each prefix of an
+    /// order.
     #[must_use]
     pub fn with_serial_runs(mut self, serial: &[SerialRun]) -> Oracle {
         let sample = |serial: &SerialRun| Sample::new(serial, self.changes(&serial.run));
@@ -255,8 +298,10 @@ impl Oracle {
         self.refreshed()
     }
 
-    /// Learns where the server's random values are stored. The runs in `redrawn` repeat the first
-    /// complete serial run with other such values, but with the same keys, seeds and clock.
+    /// Learns which columns and responses contain random values from the database server, such as
+    /// results of `random()`, so that these are not compared. The runs in `redrawn` repeat the
+    /// first complete serial run with other random values in the server, but with the same keys,
+    /// program seeds and clock.
     #[must_use]
     pub fn with_draws(self, redrawn: &[Run]) -> Oracle {
         let others = Vec::from_iter(redrawn.iter().map(|run| self.changes(run)));
@@ -295,8 +340,8 @@ impl Oracle {
         }
     }
 
-    /// Returns the order of the complete serial run whose outcome is most like that of `run`. Among
-    /// equally close ones, it is the first.
+    /// Returns the [order](SerialRun::order) of the complete serial run whose outcome differs from
+    /// that of `run` in the fewest values. If several are equally close, it returns the first.
     pub fn closest_order(&self, run: &Run) -> Option<&[Arc<str>]> {
         let (outcome, forms) = self.outcome(run);
         let distance = |serial: &&Sample| {
@@ -309,11 +354,17 @@ impl Oracle {
         closest.map(|sample| &sample.order[..])
     }
 
-    /// Returns the number of [repetitions](Self::with_repetitions) after which it is unlikely that a
-    /// race in this run is only a random choice. It is 0 if no serial run has as many rows and effects.
+    /// Returns how often a serial run should be [repeated](Self::with_repetitions) before the
+    /// difference in `run` is reported as a race. The repetitions show whether the differing value
+    /// is merely random, such as a color that the program picks at random.
+    ///
+    /// More repetitions are needed if only booleans or texts with tokens differ, since these often
+    /// repeat by chance. The result is 0 if `run` has a different number of rows or effects than
+    /// every serial run, complete or not, because no random value explains that.
     pub fn repetitions_needed(&self, run: &Run) -> usize {
         let (outcome, forms) = self.outcome(run);
-        // A token of another length, say, changes the words around it once the text is encoded.
+        // A random token can also change the words next to it. For example, an encoded session
+        // stores the length of its token, which has only a few possible values.
         let has_token = |cell: &Cell| {
             let is_generated = |placed| forms.is_erased(placed) || forms.is_renamed(placed);
             cell.atoms.len() > 1 && cell.atoms.iter().any(is_generated)
@@ -351,7 +402,9 @@ impl Oracle {
         complete.find(|sample| order.is_none_or(|order| sample.order == order))
     }
 
-    /// Describes how the data of a repetition differs from the run that it repeats, if it does.
+    /// Describes how the rows and effects in `repeated` differ from those of the first complete
+    /// serial run, which it repeats. Returns `None` if they are equal apart from generated values,
+    /// or if there is no repetition.
     fn disagreement(&self, repeated: Option<&Vec<Line>>) -> Option<String> {
         let forms = self.canonicalizer(self.period);
         let (base, repeated) = self.complete().next().zip(repeated)?;
@@ -362,8 +415,11 @@ impl Oracle {
         })
     }
 
-    /// Masks the parts of answers in which `repetitions` differ from the complete run of `order`, or
-    /// from the first one, although their generated values are erased.
+    /// Excludes from comparison the parts of responses and outputs that vary even without
+    /// concurrency, such as a "tip of the day" in a JSON field.
+    ///
+    /// These are the parts in which `repetitions` differ from the complete serial run of `order`
+    /// (or the first one, if `order` is `None`) by more than known generated values.
     fn mask_variations(&mut self, order: Option<&[Arc<str>]>, repetitions: &[Vec<Line>]) {
         let Some(base) = self.base(order) else {
             return;
@@ -386,14 +442,18 @@ impl Oracle {
 
     fn find_instability(&self) -> Option<String> {
         let of_perturbed = self.disagreement(self.repetitions.first())?;
-        // The perturbed run also differs if a generated key decides what a process does.
+        // The perturbed run has other keys, so it also differs if a program's behavior depends on a
+        // key, as with `id % 2`. Repetitions with the same keys are better evidence, if there are
+        // any.
         match self.repetitions.get(1..).unwrap_or_default() {
             [] => Some(of_perturbed),
             others => others.iter().find_map(|run| self.disagreement(Some(run))),
         }
     }
 
-    /// `others` are the changes of runs that repeat the [base](Self::base) of `order`.
+    /// Learns which values are random, by comparing the complete serial run of `order` with
+    /// `others`, which are the changes of its repetitions. `keep` can narrow or discard each set of
+    /// varying values before it is recorded.
     fn learn_draws(
         mut self,
         order: Option<&[Arc<str>]>,
@@ -414,7 +474,8 @@ impl Oracle {
         self.refreshed()
     }
 
-    /// Computes again what depends on the samples and on the treatment of values.
+    /// Recomputes the cached fields `data_forms`, `familiar` and `watched`. Call it after adding
+    /// serial runs, or after learning that more values are generated.
     fn refreshed(self) -> Oracle {
         let forms = self.canonicalizer(self.period);
         let lines = self.samples.iter().flat_map(|sample| &sample.lines);
@@ -422,7 +483,8 @@ impl Oracle {
         Oracle {
             data_forms: self.samples.iter().map(|s| forms.form(s.data())).collect(),
             familiar: added.map(|line| forms.erased_line(line)).collect(),
-            // The serial runs after a jump are a few among those that are possible.
+            // Only a few of the possible serial runs with a clock jump are made, so keep the
+            // columns that were learned from the runs without a jump.
             watched: if self.erases_times {
                 self.watched.clone()
             } else {
@@ -434,19 +496,27 @@ impl Oracle {
         }
     }
 
-    /// Describes how two runs of the same serial order differ, unless the perturbed run or all other
-    /// repetitions agree with the first. A race may then be no more than such a difference.
+    /// Describes how two runs of the same serial order differ, if the program gives different
+    /// results even without concurrency. An apparent race may then be nothing more than that
+    /// nondeterminism.
+    ///
+    /// Returns `None` if the perturbed run, which has other generated keys, agrees with the
+    /// original run, or if there are further repetitions and all of them agree with it.
     pub fn instability(&self) -> Option<&str> {
         self.instability.as_deref()
     }
 
-    /// Returns whether the perturbed run has changed a number with a fraction. If that number is
-    /// random, one repetition does not show its range.
+    /// Returns whether a non-integer number has changed when a serial run was repeated with other
+    /// keys. If that number is random, one repetition does not show its range, so the caller should
+    /// make more.
     pub fn has_varying_fractions(&self) -> bool {
         self.volatility.has_tolerances()
     }
 
-    /// Returns a sentence for each thing that the processes write or answer, but that cannot be compared.
+    /// Returns notes for the user about the values that the judge cannot compare, and in which it
+    /// may therefore miss a race. There is at most one note for each of three reasons: the
+    /// processes overwrite the value with a generated one, the value varies without concurrency, or
+    /// the references of a generated value cannot be followed.
     pub fn blind_spots(&self) -> Vec<String> {
         let list = |subjects: BTreeSet<Subject>| {
             let names = Vec::from_iter(subjects.iter().map(|subject| format!("`{subject}`")));
@@ -471,7 +541,9 @@ impl Oracle {
             .collect()
     }
 
-    /// Returns the columns whose generated values are erased, so that a wrong reference there holds.
+    /// Returns the columns whose generated keys or tokens are ignored altogether, instead of being
+    /// matched with the rows that they refer to. A run passes even if such a column refers to the
+    /// wrong row.
     fn erased_columns(&self) -> BTreeSet<Subject> {
         let forms = self.canonicalizer(self.period);
         let is_erased = |placed| self.volatility.is_generated(placed) && forms.is_erased(placed);
@@ -481,13 +553,17 @@ impl Oracle {
         erased.map(|cell| cell.subject.clone()).collect()
     }
 
-    /// Returns the tables in which the judge looks for an overwritten value. If there are none, the
-    /// [accesses](crate::Access) of a run need not be recorded.
+    /// Returns the tables in which a lost update would not show in the final rows, for example
+    /// because each request stores a new random token. For these tables, the judge needs the [reads
+    /// and commits](crate::Access) of a run in order to find a stale write. If there are none, the
+    /// caller need not record those.
     pub fn watches(&self) -> impl Iterator<Item = &Arc<str>> {
         self.watched.iter().map(|column| &column.table)
     }
 
-    /// Returns whether some SQL reads a column in which the judge looks for an overwritten value.
+    /// Returns whether `sql` selects a column in which the judge looks for stale writes. If so, the
+    /// caller must record the statement as an [`Access`](crate::Access). See
+    /// [`watches`](Self::watches).
     pub fn watches_read(&self, sql: &str, dialect: Dialect) -> bool {
         self.watched.iter().any(|column| {
             let mut batch = Statement::batch(sql, dialect);
@@ -495,8 +571,9 @@ impl Oracle {
         })
     }
 
-    /// Returns the least distance, in seconds, up to which two times count as equal, unless the serial
-    /// runs have changed no row that holds a time.
+    /// Returns how far apart two timestamps may be and still count as equal, in seconds. The
+    /// tolerance for a particular run can be larger, since it grows with the time that the run
+    /// covers. Returns `None` if the outcomes of the serial runs contain no timestamp.
     pub fn time_tolerance_seconds(&self) -> Option<f64> {
         self.anchors
             .has_times()
@@ -528,8 +605,12 @@ impl Oracle {
         lines
     }
 
-    /// Returns an oracle that also erases the words that a backend has masked in `run`, if the serial runs
-    /// have not shown all of them. Their values can agree by chance.
+    /// Returns a copy of the oracle that also ignores the positions at which an answer of `run` has
+    /// the placeholder [`VARIES`]. Returns `None` if all those positions are ignored already.
+    ///
+    /// A backend inserts the placeholder where it has seen a word of a response vary, such as a
+    /// duration. The serial runs can still have a literal value there, if it happened to be equal
+    /// whenever they were recorded.
     pub(crate) fn with_masks_of(&self, run: &Run) -> Option<Oracle> {
         let mut contents = run
             .answers()
@@ -545,7 +626,9 @@ impl Oracle {
         })
     }
 
-    /// Returns the outcome of a run, and the way in which its values are compared.
+    /// Converts a concurrent run to the form in which it is compared. Also returns the
+    /// [`Canonicalizer`] to compare it with, whose tolerance for timestamps covers both this run
+    /// and the serial runs.
     pub(crate) fn outcome(&self, run: &Run) -> (Outcome, Canonicalizer<'_>) {
         let forms = self.canonicalizer((run.start_micros, run.end_micros));
         let mut outcome = Outcome::new(run, self.changes(run));
@@ -555,12 +638,13 @@ impl Oracle {
         (outcome, forms)
     }
 
-    /// Returns the serial runs in which all actors have run.
+    /// Returns the serial runs in which every request and process has run.
     pub(crate) fn complete(&self) -> impl Iterator<Item = &Sample> + Clone {
         self.samples.iter().filter(|sample| sample.is_complete)
     }
 
-    /// Returns whether some serial run has added a line that is equal apart from generated values.
+    /// Returns whether some serial run has produced the same row, effect, answer or printed line as
+    /// `line`, apart from generated values such as keys.
     pub(crate) fn is_familiar(&self, forms: &Canonicalizer<'_>, line: &Line) -> bool {
         self.familiar.contains(&forms.erased_line(line))
     }
@@ -571,7 +655,8 @@ impl Oracle {
         self.is_complete_data(&forms.form(outcome.data()))
     }
 
-    /// Returns whether a form is that of the data of a complete serial run.
+    /// Returns whether `form` equals the canonical form of the rows and effects of a serial run in
+    /// which every request and process has run.
     pub(crate) fn is_complete_data(&self, form: &Form) -> bool {
         let mut known = self.samples.iter().zip(&self.data_forms);
         known.any(|(sample, other)| sample.is_complete && other == form)

@@ -1,9 +1,11 @@
-//! Keeps the order of the generated values in two columns that a statement compares, as in
-//! `updated_at > (SELECT done_until FROM export)`.
+//! Makes the order of new timestamps or keys part of the outcome if a statement compares them, as
+//! in `updated_at > (SELECT done_until FROM export)`.
 //!
-//! Close times count as equal, and keys are renamed. That would hide a row which is committed behind a
-//! watermark, and which no later query finds. So the number of new values that lie beyond the watermark
-//! becomes part of the outcome.
+//! Ordinarily, close timestamps count as equal and the exact values of keys do not matter. That
+//! would hide the following bug. An edit reads the time, an export then advances its *watermark*
+//! `done_until` past that time, and only then does the edit commit. No later export will find the
+//! edited row. To detect this, the judge also compares how many new values are greater than the
+//! watermark.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,25 +20,29 @@ use crate::outcome::Sample;
 use crate::tokens::SECOND;
 use crate::volatility::Volatility;
 
-/// What a column is compared with.
+/// The other operand of a comparison such as `updated_at > ...`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Bound {
-    /// An expression or a subquery with this folded name in it.
+    /// An expression or a subquery that mentions a column of this name, in lowercase.
     Column(String),
-    /// A constant or a parameter, which the process may have read before.
+    /// A constant or a parameter. The process may have read its value from another column with an
+    /// earlier query.
     Value,
 }
 
-/// The tables that the statements of a process have searched, and what they have compared by order.
+/// The tables that a process has read, and the columns that its statements have compared with `<`,
+/// `<=`, `>`, `>=` or `BETWEEN`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Searches {
     tables: BTreeSet<TableName>,
-    /// A table of a statement, a folded name in that statement, and what the name is compared with.
-    /// Those that are not a column of the table do no harm.
+    /// The comparisons, each as a table, a lowercase column name, and the other operand. The SQL is
+    /// not fully parsed, so each name is recorded with every table of its statement. A combination
+    /// that is not a real column does no harm, because it is never looked up.
     comparisons: BTreeSet<(TableName, String, Bound)>,
 }
 
-/// Returns the positions of the two operands, if `<`, `<=`, `>`, `>=` or `BETWEEN` starts at a position.
+/// Returns the token ranges of the left and the right operand, if the token at `at` starts one of
+/// the operators `<`, `<=`, `>`, `>=` and `BETWEEN`.
 fn operands(statement: &Statement<'_>, at: usize) -> Option<[Range<usize>; 2]> {
     let is_among = |at: usize, symbols: &str| symbols.chars().any(|c| statement.is_symbol(at, c));
     // Other operators contain these characters too, such as `<>`, `->>` and `@>`.
@@ -59,7 +65,8 @@ fn operands(statement: &Statement<'_>, at: usize) -> Option<[Range<usize>; 2]> {
     Some([start..at, next..end])
 }
 
-/// Returns the folded names in an operand that can be columns.
+/// Returns the names in an operand that can be columns, in lowercase. The names of functions, table
+/// qualifiers and numbers are omitted.
 fn column_names(statement: &Statement<'_>, operand: Range<usize>) -> Vec<String> {
     let last_parts = operand.filter(|at| {
         !statement.is_symbol(at + 1, '(')
@@ -102,13 +109,17 @@ impl Searches {
                 }
             }
         }
-        // What a process only updates, such as its heartbeat, it cannot send back.
+        // A table counts as read only if the statement has `SELECT` or `FROM`. A process cannot
+        // pass a value as a parameter later if it only writes that value, as it does with a
+        // heartbeat.
         if statement.has_phrase(&["select"]) || statement.has_phrase(&["from"]) {
             self.tables.extend(tables);
         }
     }
 
-    /// Returns whether the column of `place` was compared with `bound`, and the table of `other` was read.
+    /// Returns whether the process has compared the column `place` with `bound`, and can have got
+    /// that bound from the column `other`. The latter requires that both columns are in the same
+    /// table, or that the process has read the table of `other`.
     fn has_compared(&self, place: &Place, bound: &Bound, other: &Place) -> bool {
         let mut comparisons = self.comparisons.iter();
         comparisons.any(|(table, name, compared_with)| {
@@ -124,17 +135,20 @@ impl Searches {
 
 /// A time or a generated key that a run has stored as the whole value of a column.
 struct Mark<'a> {
-    /// The index of its line.
+    /// The index of the row that has the value, among the changes of the run.
     row: usize,
     place: &'a Place,
-    /// The domain of a key. Only marks with the same one can be compared.
+    /// For a key, a number that identifies the set of columns which share such keys. It is `None`
+    /// for a timestamp. Two values can be compared only if this field is equal.
     domain: Option<usize>,
     /// The key, or the time in microseconds.
     value: i64,
 }
 
 impl Mark<'_> {
-    /// Whether two times that are rounded to seconds differ is a matter of chance.
+    /// Returns whether this timestamp or key is greater than `other`. If both are timestamps in
+    /// whole seconds, the result is false, because it is a matter of chance whether a new second
+    /// began between two nearby clock readings.
     fn is_after(&self, other: &Mark<'_>) -> bool {
         let is_rounded = |mark: &Mark<'_>| mark.domain.is_none() && mark.value % SECOND == 0;
         self.value > other.value && !(is_rounded(self) && is_rounded(other))
@@ -170,8 +184,9 @@ fn marks<'a>(lines: &'a [Line], volatility: &Volatility) -> Vec<Mark<'a>> {
     marks
 }
 
-/// Returns how often a mark at the first place is after one at the second. Two columns of one table are
-/// compared within each row.
+/// Counts the pairs of new timestamps or keys in which the value in the column `first` is greater
+/// than the value in the column `second`. If both columns are in the same table, only values of the
+/// same row are paired.
 fn count_after(marks: &[Mark<'_>], [first, second]: &[Place; 2]) -> usize {
     let at = |place| marks.iter().filter(move |mark| mark.place == place);
     let pairs = at(first).flat_map(|a| at(second).map(move |b| (a, b)));
@@ -179,12 +194,17 @@ fn count_after(marks: &[Mark<'_>], [first, second]: &[Place; 2]) -> usize {
     pairs.filter(|(a, b)| a.is_after(b)).count()
 }
 
-/// The pairs of columns whose order is part of the outcome.
+/// The pairs of columns that some statement compares, such as `contact.updated_at` and
+/// `export.done_until`. A concurrent run must have their new values in the same order as a serial
+/// run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Orders(Vec<[Place; 2]>);
 
 impl Orders {
-    /// `perturbed` holds the changes of the first complete sample and of its repetition.
+    /// Finds the pairs of timestamp or key columns that the statements of the serial runs compare.
+    ///
+    /// `perturbed` has the changes of the first complete serial run, and those of its repetition
+    /// with other keys. A pair is dropped if its order differs between these two.
     pub(crate) fn learn(
         samples: &[Sample],
         perturbed: Option<[&[Line]; 2]>,
@@ -195,8 +215,10 @@ impl Orders {
         let columns = BTreeSet::from_iter(each.map(|mark| (mark.place, mark.domain)));
         let is_compared = |first: &Place, second: &Place| {
             samples.iter().zip(&all_marks).any(|(sample, marks)| {
-                // A program may read the watermark and send it back. One that also adds the values which
-                // it compares is more likely to count them, as a rate limit does.
+                // A comparison with a parameter counts too, because the program may have read the
+                // bound from `second` with an earlier query. That is not assumed if the process
+                // itself adds values to `first`. It is then more likely to be counting recent rows,
+                // as a rate limit does.
                 let may_send_back = sample.order.len() == 1
                     && first.table != second.table
                     && marks.iter().all(|mark| mark.place != first);
@@ -223,7 +245,9 @@ impl Orders {
         Orders(pairs)
     }
 
-    /// Adds a line for each pair of columns.
+    /// Appends a synthetic line to a run's changes for each pair of compared columns. The line
+    /// counts how many new values of the first column are greater than those of the second, so that
+    /// this count is compared like any other value.
     pub(crate) fn append_to(&self, lines: &mut Vec<Line>, volatility: &Volatility) {
         if self.0.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! A run in the form in which it is compared.
+//! The representation of a run that the judge compares: a list of changed rows, effects and
+//! answers, with the requests and processes that produced them.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -6,14 +7,16 @@ use std::sync::Arc;
 use crate::lines::{Line, Source};
 use crate::{Answer, AnswerKind, Participant, Run, SerialRun};
 
-/// The key that identical actors share: the group of their process, and the title of a request.
+/// Identifies a set of interchangeable requests or processes. It consists of the name of the
+/// process's group and, for an HTTP request, its title, such as `POST /orders`.
 pub(crate) type Class = (Arc<str>, Option<Arc<str>>);
 
-/// A request or a process that has answered.
+/// An *actor*: an HTTP request that has got its response, or a process that has exited.
 #[derive(Clone, Debug)]
 pub(crate) struct Actor {
     pub(crate) class: Class,
-    /// The index of its process, which a server's requests share.
+    /// The index of the actor's process in [`Outcome::processes`]. All requests to one HTTP server
+    /// have the same index.
     pub(crate) process: usize,
     pub(crate) answer: Answer,
 }
@@ -23,8 +26,9 @@ impl Actor {
         self.answer.request.is_some()
     }
 
-    /// Returns whether an HTTP client waits for its answer. Nobody may be waiting for a process, or for a
-    /// task that a scan [calls directly](crate::is_call).
+    /// Returns whether the actor is a real HTTP request, whose client sees a failure and can try
+    /// again. This is false for a process, and for a function that a test [calls
+    /// directly](crate::is_call), because either may be a background job whose result nobody reads.
     pub(crate) fn has_client(&self) -> bool {
         let title = self.answer.request.as_deref();
         title.is_some_and(|title| !crate::is_call(title))
@@ -49,7 +53,8 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// `lines` are those of `run`.
+    /// Creates the outcome of `run`. `lines` are the changed rows, effects and answers that have
+    /// already been extracted from that run.
     pub(crate) fn new(run: &Run, lines: Vec<Line>) -> Outcome {
         let actor = |(process, answer): (usize, &Answer)| Actor {
             class: (
@@ -77,7 +82,8 @@ impl Outcome {
         self.lines.iter().filter(|line| line.actor().is_none())
     }
 
-    /// Returns the changes of the database.
+    /// Returns the lines that describe changes to the database, without the effects and the
+    /// answers.
     pub(crate) fn stored(&self) -> impl Iterator<Item = &Line> + Clone {
         self.lines.iter().filter(|line| line.is_stored())
     }
@@ -86,13 +92,14 @@ impl Outcome {
         self.lines.iter().filter(move |line| line.source == source)
     }
 
-    /// Returns the number of actors of a class.
+    /// Returns how many identical requests or processes of this [`Class`] have answered in the run.
     pub(crate) fn count(&self, class: &Class) -> usize {
         self.actors.iter().filter(|a| a.class == *class).count()
     }
 }
 
-/// A serial run.
+/// A serial run, in which the requests or processes ran one after another, converted to the form in
+/// which it is compared. `order` and `is_complete` are those of its [`SerialRun`].
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     pub(crate) order: Vec<Arc<str>>,
@@ -102,7 +109,8 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// `lines` are those of `serial`.
+    /// Converts a serial run. `lines` are the changed rows, effects and answers that have already
+    /// been extracted from that run.
     pub(crate) fn new(serial: &SerialRun, lines: Vec<Line>) -> Sample {
         Sample {
             order: serial.order.clone(),

@@ -1,4 +1,9 @@
-//! Finds the columns in which the allowance for generated values can hide a lost update.
+//! Finds the columns in which a lost update would go unnoticed, because the judge accepts any
+//! generated value there.
+//!
+//! For example, each request replaces an API key with a new random one. The final key looks right
+//! even if one request has overwritten a key that it never saw. For such columns, the judge checks
+//! the order of the reads and writes instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,8 +14,8 @@ use crate::form::Canonicalizer;
 use crate::lines::{Atom, Cell, Line, Place, Source};
 use crate::outcome::Sample;
 
-/// How much more than the elapsed time two readings of a clock can be apart, in microseconds, because
-/// a program's clock is coarse.
+/// The tolerance for the coarseness of a program's clock, in microseconds. Two of its readings can
+/// be this much further apart than the time that has really elapsed.
 const CLOCK_ERROR_MICROS: i64 = 20_000;
 
 const SECOND_MICROS: i64 = 1_000_000;
@@ -43,12 +48,17 @@ fn new_cells(sample: &Sample) -> impl Iterator<Item = (&Line, &Cell)> {
     rows.flat_map(|line| line.cells.iter().map(move |cell| (line, cell)))
 }
 
-/// Returns the columns that hold tokens or random values, or times that each turn pushes further ahead,
-/// and in which a turn replaces the value of an earlier one. Also returns the
-/// [columns whose random value a client gets](handed_out_values).
+/// Returns the columns in which the final value cannot reveal a lost update, judging by the serial
+/// runs in `samples`. There are three kinds:
+///
+/// - One process replaces the token or random value that an earlier process has stored, as when an
+///   API key is rotated.
+/// - Each process moves a timestamp further ahead, as when a deadline is extended.
+/// - A process stores a random value and [also returns it to its client](handed_out_values).
 pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet<Column> {
     let mut columns = BTreeSet::new();
-    // The earlier runs of an order precede it, so the last one of each length is its prefix.
+    // The samples list each order after its prefixes. The latest sample of each shorter length is
+    // therefore an earlier state of this sample's run.
     let mut prefixes: Vec<&Sample> = Vec::new();
     for sample in samples {
         prefixes.truncate(sample.order.len());
@@ -63,9 +73,12 @@ pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet
     columns
 }
 
-/// Returns the updated columns whose new value is also in a response, where it is erased. An example is a
-/// code of six digits, which is too short to be renamed. The outcome then cannot show that a client has
-/// got a value which is no longer stored.
+/// Returns the updated columns whose new value also appears in a response, where it is ignored as
+/// random.
+///
+/// An example is a six-digit login code. It is too short to be unique, so the judge does not check
+/// that the response and the row have the same one. The outcome then cannot show that a client has
+/// received a code which another request has since overwritten.
 fn handed_out_values(sample: &Sample, forms: &Canonicalizer<'_>) -> Vec<Column> {
     let lines = sample.lines.iter();
     let answers = lines.filter(|line| matches!(line.source, Source::Answer(_)));
@@ -100,8 +113,10 @@ fn latest_times(sample: &Sample) -> BTreeMap<Column, i64> {
     latest
 }
 
-/// Returns the columns whose time the last turn of `later` has moved by more than `elapsed`, which is the
-/// duration of the last two turns in microseconds.
+/// Returns the columns whose timestamp the last process of the serial run `later` has moved ahead
+/// by more than the passing of time explains, as when it extends a deadline. `earlier` is the same
+/// run before that process. `elapsed` is the time that the last two processes took together, in
+/// microseconds.
 fn pushed_times(earlier: &Sample, later: &Sample, elapsed: i64) -> Vec<Column> {
     let old = latest_times(earlier);
     let mut new = latest_times(later);
@@ -114,19 +129,24 @@ fn pushed_times(earlier: &Sample, later: &Sample, elapsed: i64) -> Vec<Column> {
     new.into_keys().collect()
 }
 
-/// Returns the columns in which the last turn of `later` has replaced a token by one that counts as equal.
+/// Returns the columns in which the last process of the serial run `later` has replaced one
+/// generated value with another, such as an old API key with a new one. `earlier` is the same run
+/// before that process. The judge treats the two values as equal, so it could not tell which of the
+/// writes came last.
 fn replaced_tokens(earlier: &Sample, later: &Sample, forms: &Canonicalizer<'_>) -> Vec<Column> {
     let cells = || new_cells(later).map(|(_, cell)| cell);
     let kept: BTreeSet<&Atom> = cells().flat_map(|c| &c.atoms).map(|(_, a)| a).collect();
     let erased: BTreeSet<u64> = cells().map(|cell| forms.erased_cell(cell)).collect();
-    // A list of rows that is replaced as a whole gets new keys, which nobody computes from the old ones.
+    // If a list of rows is deleted and inserted again as a whole, the rows get new keys. These are
+    // not computed from the old keys, so no update can be lost there.
     let is_key_in_list = |placed: &(Place, Atom)| {
         let neighbors = cells()
             .flat_map(|c| &c.atoms)
             .filter(|(p, _)| *p == placed.0);
         placed.1.number().is_some() && forms.is_renamed(placed) && neighbors.count() > 1
     };
-    // A token that is still stored elsewhere is tracked by renaming.
+    // A replaced token that is still stored in another row or column needs no special treatment,
+    // because the ordinary comparison checks where it occurs.
     let is_lost = |placed: &(Place, Atom)| {
         (forms.volatility.is_generated(placed) || forms.is_erased(placed))
             && !placed.1.is_flag()

@@ -1,18 +1,21 @@
-//! Compares the serial outcomes of two versions of the same processes.
+//! Compares what two versions of the same processes do when they run one after another. For
+//! example, a suggested fix must not change what the program does without concurrency.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::{Oracle, Run, Table};
 
-/// What the processes leave behind when they run one after another, in every order.
+/// The rows, effects and answers that the processes produce when they run one after another, in
+/// every order.
 #[derive(Clone, Debug)]
 pub struct SerialOutcomes {
     /// The tables after the setup.
     pub tables: Arc<[Table]>,
-    /// The complete runs and their oracle, unless the processes cannot run in this way.
+    /// The serial runs in which every process has run, with the [`Oracle`] that was learned from
+    /// them. It is `None` if the processes could not be run one after another.
     pub runs: Option<(Vec<Run>, Oracle)>,
-    /// Whether that is because a process never ends, like a worker.
+    /// Whether `runs` is `None` because a process never exits, like a worker that polls forever.
     pub is_endless: bool,
 }
 
@@ -27,13 +30,16 @@ impl SerialOutcomes {
         self.runs.is_some()
     }
 
-    /// Returns whether any outcomes can [`equal`](Self::equal) these. None can if there are too many
-    /// orders to run, for example.
+    /// Returns whether a comparison with [`equal`](Self::equal) can succeed at all. It cannot if
+    /// the serial runs are missing for a reason other than a process that never exits, for example
+    /// because there are too many orders to run.
     pub fn are_comparable(&self) -> bool {
         self.are_known() || self.is_endless
     }
 
-    /// Returns whether both have the same rows, effects and statuses, or if a process never ends in both.
+    /// Returns whether `self` and `other` have the same rows, effects and statuses, apart from
+    /// generated values. If either has no serial runs, they are equal only if both have a process
+    /// that never exits.
     pub fn equal(&self, other: &SerialOutcomes) -> bool {
         let (Some(own), Some(other)) = (&self.runs, &other.runs) else {
             return self.is_endless && other.is_endless;

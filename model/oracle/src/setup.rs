@@ -2,9 +2,12 @@
 
 use crate::{Answer, SerialRun};
 
-/// Returns the explanation of the first failure whose group has given nothing but
-/// [failures](Answer::is_failure) in `runs`. Each of `failures` is the group of a process that has
-/// failed in a serial run, with an explanation.
+/// Looks for a process that never succeeds even without concurrency, which indicates a mistake in
+/// the setup or in the program.
+///
+/// Each element of `failures` is the group name of a process that has failed in some serial run,
+/// with an explanation. Returns the explanation of the first one for which all answers of that
+/// group in `runs` are [failures](Answer::is_failure).
 pub fn setup_error<'a, E>(
     runs: &[SerialRun],
     failures: impl IntoIterator<Item = (&'a str, E)>,

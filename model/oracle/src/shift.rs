@@ -1,7 +1,10 @@
-//! Finds the columns to whose times the processes add, as in `expires = expires + '1 second'`.
+//! Finds the timestamp columns to which the processes add a fixed interval, as in
+//! `expires = expires + '1 second'`. Such an addition is called a *shift*.
 //!
-//! Times are compared with a tolerance, which would hide the loss of a short interval. The sum of
-//! the intervals that were added does not depend on the clock, so it becomes part of the outcome.
+//! Timestamps are compared with a tolerance, which would hide a lost update of a short interval: an
+//! expiry that was extended by one second instead of two would count as equal. The sum of the added
+//! intervals does not depend on the clock, so it is made part of the outcome and compared
+//! separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,18 +16,24 @@ use rowlock_model::finding::Subject;
 use crate::lines::{Atom, Cell, Line, Place, Source};
 use crate::outcome::Sample;
 
-/// The lengths of the shifts that are tracked, in microseconds. The loss of a longer one is evident
-/// anyway.
+/// The range of intervals, in microseconds, whose additions to a timestamp are summed and compared
+/// separately. If a longer interval is lost, the timestamp itself is off by more than the
+/// tolerance.
 const LENGTHS_MICROS: RangeInclusive<i64> = 10_000..=600_000_000;
 
-/// A driver that keeps only milliseconds, as those for JavaScript do, loses less than this.
+/// The error that is tolerated for each addition to a timestamp, in microseconds. A driver that
+/// keeps only milliseconds, as those for JavaScript do, loses less than this when it reads a
+/// timestamp and writes it back.
 const TRUNCATION_MICROS: u64 = 1_000;
 
-/// The places at which times are shifted, each with the shortest shift in microseconds.
+/// The locations, such as columns, at which the processes add a fixed interval to a timestamp. Each
+/// has the shortest interval that a process adds there, in microseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shifts(BTreeMap<Place, i64>);
 
-/// Returns the sum of the changes of the times at a place, unless a time has appeared or vanished.
+/// Returns by how many microseconds a run has moved the timestamps at `place` in total: the sum of
+/// the new values minus the sum of the old ones. Returns `None` if their number has changed, as
+/// when a row is inserted or a `NULL` gets a value.
 fn shift(lines: &[Line], place: &Place) -> Option<i64> {
     let mut balance = 0;
     let mut sum = 0;
@@ -39,8 +48,12 @@ fn shift(lines: &[Line], place: &Place) -> Option<i64> {
     i64::try_from(sum).ok().filter(|_| balance == 0)
 }
 
-/// Returns the shortest shift at a place, if each process shifts it by the same interval whenever it
-/// runs, and not because time passes while it does.
+/// Returns the shortest interval, in microseconds, that a process adds to the timestamp at `place`.
+/// Returns `None` unless the serial runs show that the intervals are fixed and add up.
+///
+/// That requires each serial run to move the timestamp by the sum of what its processes add when
+/// they run alone. The interval must also be much longer than the process took to run. Otherwise,
+/// the process may just be storing the current time.
 fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
     let mut alone = BTreeMap::new();
     for sample in samples {
@@ -49,7 +62,8 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
         }
     }
     let mut has_accumulated = false;
-    // The earlier runs of an order precede it, so the last one of each length is its prefix.
+    // The samples list each order after its prefixes. The latest sample with one process fewer is
+    // therefore the state before this sample's last process ran.
     let mut prefixes: BTreeMap<usize, (i64, i64)> = BTreeMap::new();
     for sample in samples {
         let parts = sample.order.iter().map(|name| alone.get(name).copied());
@@ -73,7 +87,9 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
 }
 
 impl Shifts {
-    /// `perturbed` holds the changes of the run that repeats the first complete sample.
+    /// Finds the timestamps to which the serial runs in `samples` add fixed intervals. `perturbed`
+    /// has the changes of a later repetition of the first complete serial run. It must have added
+    /// the same amount, or else the amount depends on the clock.
     pub(crate) fn learn(samples: &[Sample], perturbed: Option<&[Line]>) -> Shifts {
         let Some(base) = samples.iter().find(|sample| sample.is_complete) else {
             return Shifts::default();
@@ -93,11 +109,14 @@ impl Shifts {
         Shifts(shifted.collect())
     }
 
-    /// Adds a line for the sum of the shifts at each place.
+    /// Appends a synthetic line to a run's changes for each timestamp to which the processes add
+    /// intervals. The line holds the total that the run has added, so that the total is compared
+    /// like any other value.
     pub(crate) fn append_to(&self, lines: &mut Vec<Line>) {
         for (place, shortest) in &self.0 {
             let sum = shift(lines, place);
-            // `greatest(expires, now())` lets a little of the clock in.
+            // Round to a multiple of the shortest interval. With an expression such as
+            // `greatest(expires, now()) + interval`, the sum also includes a little elapsed time.
             let steps = sum.map(|sum| (sum as f64 / *shortest as f64).round() as i64);
             let atom = steps.map_or(Atom::Null, |n| Atom::Number(n.to_string().into(), false));
             let own = Place {

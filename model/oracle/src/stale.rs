@@ -1,7 +1,10 @@
-//! Finds a write to a column that replaces a value which its client has not read.
+//! Detects a lost update from the order of reads and commits: a client reads a column, another
+//! client commits a new value, and the first client then replaces that value without having seen
+//! it.
 //!
-//! Writes are found by comparing the committed values. A statement reads the column if it names the
-//! table, and selects the column or `*`. That also covers a value that the server decrypts.
+//! Writes are found by comparing the committed values before and after each commit. A statement
+//! counts as a read of the column if it names the table, and selects the column or `*`. Its result
+//! need not contain the stored value, so this also covers a value that the server decrypts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +16,8 @@ use crate::Table;
 use crate::lines::without;
 use crate::overwrites::Column;
 
-/// The index of a process, and that of one of its connections.
+/// Identifies a database connection by the index of its process, and by its index among the
+/// connections of that process.
 pub type Client = (usize, usize);
 
 /// Something that a client has done in a concurrent run.
@@ -21,7 +25,8 @@ pub type Client = (usize, usize);
 pub enum Access {
     /// This SQL has succeeded with these results.
     Statement(Client, Arc<str>, Vec<QueryResult>),
-    /// A write has been committed. Holds the [watched](crate::Oracle::watches) tables afterward.
+    /// The client has committed a write. The variant has the contents of the
+    /// [watched](crate::Oracle::watches) tables just after that commit.
     Commit(Client, Vec<Table>),
 }
 
@@ -33,7 +38,8 @@ struct Change {
 }
 
 struct Read<'a> {
-    /// The number of changes that it has seen.
+    /// How many of the committed changes to the column this read has seen, counted from the start
+    /// of the run.
     seen: usize,
     results: &'a [QueryResult],
 }
@@ -44,7 +50,7 @@ fn values(tables: &[Table], column: &Column) -> Option<Vec<Value>> {
     table.rows.iter().map(|row| row.get(at).cloned()).collect()
 }
 
-/// Returns whether some results have a value under the name of the column.
+/// Returns whether one of `results` has `value` in a result column with the same name as `column`.
 fn returns(results: &[QueryResult], column: &Column, value: &Value) -> bool {
     results.iter().any(|result| {
         let at = result.columns.iter().position(|c| c.name == column.name);
@@ -52,8 +58,10 @@ fn returns(results: &[QueryResult], column: &Column, value: &Value) -> bool {
     })
 }
 
-/// Returns whether a client has read the column, and has then replaced a value that another has
-/// committed since.
+/// Returns whether the run has a possible lost update of `column`: a client has read it, another
+/// client has then committed a new value, and the first client has replaced that value without
+/// reading it. `initial` has the tables at the start of the run, and `accesses` its reads and
+/// commits in order.
 pub(crate) fn is_overwritten(
     column: &Column,
     initial: &[Table],
@@ -69,7 +77,9 @@ pub(crate) fn is_overwritten(
             Access::Statement(client, sql, results) => {
                 let mut batch = Statement::batch(sql, dialect);
                 if batch.any(|statement| statement.selects(&column.table, &column.name)) {
-                    // An old snapshot shows a value that has been replaced.
+                    // A query under an old snapshot can return a value that has already been
+                    // replaced. It has then missed the commit that replaced the value, and all
+                    // later ones.
                     let is_old = |v: &Value| returns(results, column, v) && !current.contains(v);
                     let missed = changes.iter().position(|c| c.removed.iter().any(is_old));
                     let seen = missed.unwrap_or(changes.len());
@@ -86,7 +96,8 @@ pub(crate) fn is_overwritten(
         };
         let removed = Vec::from_iter(without(&current, &after).cloned());
         let added = Vec::from_iter(without(&after, &current).cloned());
-        // A read of the new value has followed the write in its transaction.
+        // Skip a read that returned the value now being committed. It came after the write in the
+        // same transaction, so the write was not based on it.
         let precedes = |read: &&Read<'_>| !added.iter().any(|v| returns(read.results, column, v));
         // With a pool, the read may have used another connection of the process.
         let own = reads.iter().filter(|(other, _)| other.0 == client.0);

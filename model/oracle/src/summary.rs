@@ -1,4 +1,5 @@
-//! Summarizes the effects of the statements of a process, as far as the judge needs them.
+//! Summarizes what the SQL statements of a process have done, as far as the judge needs to know:
+//! which conflicts they have met, and which writes they have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,45 +13,50 @@ use crate::order::Searches;
 /// A request to the database that has completed.
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange<'a> {
-    /// A number that tells its connection from the others of the process.
+    /// A number that identifies the connection among those of the same process.
     pub connection: usize,
-    /// Its statements.
+    /// The SQL text that was sent, which may have several statements.
     pub sql: &'a str,
-    /// The results of those that have succeeded.
+    /// The results of the statements that have succeeded, in order.
     pub replies: &'a [QueryResult],
-    /// The error of the one that has not.
+    /// The error of the statement that has failed, if any has.
     pub error: Option<&'a DbError>,
     /// Whether it is a step of a script that declares its errors to be expected, with `on_error = "continue"`.
     pub accepts_error: bool,
-    /// Whether a write has matched a row although it counts none, as MySQL's `UPDATE` does if the values
-    /// are equal.
+    /// Whether a write has matched a row even if its result reports no affected rows. MySQL reports
+    /// that for an `UPDATE` that stores the values which the row already has.
     pub has_matched: bool,
     /// Whether the connection has a transaction afterward, even a failed one.
     pub is_in_transaction: bool,
 }
 
-/// The committed statements that write to one table.
+/// The number of committed statements that write to one table, divided into those that matched a
+/// row and those that did not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Writes {
     pub(crate) matched: u32,
-    /// A `DELETE` that has matched no row is not among them, because its rows are gone all the same.
+    /// The number of writes that matched no row. A `DELETE` is not counted, because it has achieved
+    /// its purpose if its rows are already gone.
     pub(crate) unmatched: u32,
-    /// Whether one of them has deleted a row.
+    /// Whether one of the statements has deleted a row.
     pub(crate) has_deleted: bool,
 }
 
-/// A step of a transaction that is still open.
+/// A write or a savepoint of a transaction that is still open. It is kept until the transaction
+/// commits or rolls back.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Pending {
     Write(TableName, Writes),
     Savepoint(String),
 }
 
-/// A constraint that has rejected a statement.
+/// The kind of constraint that a statement has violated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Violation {
     NotNull,
-    /// A check of PostgreSQL, which can be added before the rows satisfy it, with its folded name.
+    /// A `CHECK` constraint on PostgreSQL, with its name in lowercase. The name shows whether a
+    /// migration has added the constraint, which it can do with `NOT VALID` before the existing
+    /// rows satisfy it.
     Check(String),
     Unique,
     Other,
@@ -70,7 +76,9 @@ impl Violation {
     }
 }
 
-/// An error that the same statement would get again on the same schema and rows.
+/// An error that is due to the statement or the data, and not to timing, so that a retry on the
+/// same schema and rows would fail again. Examples are an unknown column and a constraint
+/// violation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Rejection {
     pub(crate) code: Arc<str>,
@@ -78,24 +86,32 @@ pub(crate) struct Rejection {
     pub(crate) table: Option<Arc<str>>,
 }
 
-/// A way in which the database turns a statement away. A deadlock is none, because the code has not
-/// asked for it.
+/// A sign that a statement may have lost a race against another transaction. After a conflict, a
+/// request may leave its work undone if it reports a failure.
+///
+/// A deadlock does not count. Code relies on constraints, conditional writes and try-locks on
+/// purpose in order to detect a competitor, but a deadlock is an accident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Conflict {
-    /// A constraint has rejected it.
+    /// The statement has violated a constraint, such as a unique index.
     Constraint,
-    /// It has got a serialization failure or a lock timeout, or it is a write that has matched no row.
+    /// Another transaction may have come first: the statement has got a serialization failure or a
+    /// lock timeout, or it is a write that has matched no row.
     Overtaken,
-    /// It is a try-lock that has failed, or it has `SKIP LOCKED` and has found no row.
+    /// The statement has not got a lock and has not waited for it: a try-lock such as
+    /// `pg_try_advisory_lock` has returned false, or a statement with `SKIP LOCKED` has found no
+    /// row.
     MissedLock,
 }
 
 /// The number of conflicts of each kind, by the table of their statement.
 pub(crate) type Conflicts = BTreeMap<(Conflict, Option<TableName>), u32>;
 
-/// The conflicts that a process has met, and the writes that it has committed.
+/// The conflicts that the statements of a process have met, such as constraint violations and
+/// failed try-locks, and the writes that it has committed.
 ///
-/// It does not depend on the order of independent statements, so it can be part of a state.
+/// The value does not depend on the order of independent statements. The model checker can
+/// therefore include it in its states without distinguishing runs that are otherwise equivalent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StatementSummary {
     conflicts: Conflicts,
@@ -105,20 +121,23 @@ pub struct StatementSummary {
     /// Whether a schema change has failed with a conflict other than a lock timeout.
     has_rejected_schema_change: bool,
     has_changed_schema: bool,
-    /// The folded names that follow `CONSTRAINT` in its schema changes.
+    /// The lowercase names that follow the keyword `CONSTRAINT` in the process's schema changes.
     named_constraints: BTreeSet<String>,
-    /// The folded names of its `CREATE TABLE IF NOT EXISTS` statements.
+    /// The lowercase names of the tables in the process's `CREATE TABLE IF NOT EXISTS` statements.
     ensured_tables: BTreeSet<String>,
     temporary_tables: BTreeSet<TableName>,
     violations: BTreeSet<Violation>,
     rejections: BTreeSet<Rejection>,
     /// The tables of the statements that have failed with a conflict or a deadlock.
     refused_tables: BTreeSet<Arc<str>>,
-    /// The columns that a write which matched no row has compared with `=`, each with its table.
+    /// The table and the name of each column that was compared with `=` in the `WHERE` clause of a
+    /// write that matched no row. An example is `token` in
+    /// `UPDATE job SET done = true WHERE token = 1`.
     failed_guards: BTreeSet<(TableName, String)>,
     searches: Searches,
     committed: BTreeMap<TableName, Writes>,
-    /// By connection.
+    /// The uncommitted writes and the savepoints of each open transaction, by the number of its
+    /// connection.
     open: BTreeMap<usize, Vec<Pending>>,
 }
 
@@ -160,7 +179,7 @@ fn has_rows(reply: &QueryResult) -> bool {
 }
 
 impl StatementSummary {
-    /// Records a request of the process.
+    /// Updates the summary with one completed request that the process has sent to the database.
     pub fn record(&mut self, exchange: &Exchange<'_>, dialect: Dialect) {
         let statements = Vec::from_iter(Statement::batch(exchange.sql, dialect));
         let replies = match (&statements[..], exchange.error) {
@@ -190,8 +209,9 @@ impl StatementSummary {
         }
     }
 
-    /// Records a committed change of a table for which no statement is known. A program on SQLite shows its
-    /// statements only in some languages, and its changes are found by comparing the rows.
+    /// Records a committed change to `table` whose SQL is unknown. This is for programs that use an
+    /// embedded SQLite. Rowlock can see their statements only in some languages, and otherwise
+    /// finds their changes by comparing the rows.
     pub fn record_change(&mut self, table: &str, has_deleted: bool) {
         let table = TableName {
             schema: None,
@@ -218,7 +238,7 @@ impl StatementSummary {
         if statement.has_schema_change() {
             self.record_schema_change(statement);
         } else if statement.is(0, &["create"]) {
-            // Only a temporary object is created without a schema change.
+            // A `CREATE` that does not count as a schema change creates a temporary object.
             self.temporary_tables.extend(target_tables(statement));
         }
         self.searches.record(statement);
@@ -265,9 +285,13 @@ impl StatementSummary {
             .extend(names.filter_map(|at| tokens[at].name().map(fold)));
     }
 
-    /// Returns whether a statement only makes sure that an object exists, as many programs do whenever
-    /// they start. That is `CREATE ... IF NOT EXISTS`, except for an index on a table that the process has
-    /// not made sure of. `tables` are the [targets](target_tables) of the statement.
+    /// Returns whether a statement is the kind of `CREATE ... IF NOT EXISTS` that many programs run
+    /// at every start, and that therefore does not make the process a migration. If it creates a
+    /// table, the table is recorded.
+    ///
+    /// An index counts only if the same process has run `CREATE TABLE IF NOT EXISTS` for its table.
+    /// Adding an index to any other table is a real migration. `tables` are the [tables that the
+    /// statement names](target_tables).
     fn record_ensured_object(&mut self, statement: &Statement<'_>, tables: Vec<TableName>) -> bool {
         if !statement.is(0, &["create"]) || !statement.has_phrase(&["if", "not", "exists"]) {
             return false;
@@ -339,8 +363,12 @@ impl StatementSummary {
         self.open.clear();
     }
 
-    /// Reduces each count to at most 1, so that a process with a loop can return to an earlier state.
-    /// That can change the kind of a finding, but lets no other run pass.
+    /// Reduces each count of conflicts and writes to at most 1, and removes repeated entries from
+    /// the open transactions.
+    ///
+    /// The summary is part of the model checker's state. With growing counts, a process that loops
+    /// would never return to an earlier state, and the search would not end. The lost precision can
+    /// change the kind of a finding, but never lets a wrong run pass.
     pub fn saturate(&mut self) {
         self.conflicts.values_mut().for_each(|count| *count = 1);
         for writes in self.committed.values_mut() {
@@ -368,13 +396,15 @@ impl StatementSummary {
         self.has_rejected_schema_change
     }
 
-    /// Returns whether a schema change has succeeded that does more than make sure that an object exists.
-    /// Changes of the process's own temporary tables do not count.
+    /// Returns whether the process has successfully changed the schema, which makes it a migration.
+    /// The `CREATE ... IF NOT EXISTS` statements that programs run at startup do not count, and
+    /// neither do changes to the process's own temporary tables.
     pub fn has_changed_schema(&self) -> bool {
         self.has_changed_schema
     }
 
-    /// Returns whether such a change names a constraint, whose `name` must be folded.
+    /// Returns whether one of the process's schema changes names this constraint, as in
+    /// `ADD CONSTRAINT name`. `name` must have been normalized with [`fold`].
     pub(crate) fn has_named_constraint(&self, name: &str) -> bool {
         self.named_constraints.contains(name)
     }
@@ -395,9 +425,13 @@ impl StatementSummary {
         &self.conflicts
     }
 
-    /// Returns the conflicts that say nothing about a rival, given that the process has run alone. A
-    /// purge that finds nothing to delete is one. The last `SKIP LOCKED` of a worker that has drained its
-    /// queue is none, because a worker that gets no job at all has been turned away.
+    /// Returns the conflicts that are normal for this process, and so are no evidence of a
+    /// competitor. Call it on the summary of a run in which the process ran alone. An example is a
+    /// cleanup whose `DELETE` finds no row.
+    ///
+    /// Missed locks are omitted if the process has also obtained a lock. A worker that drains a
+    /// queue always ends with a `SKIP LOCKED` query that finds nothing. If that were considered
+    /// normal, a worker that gets no job at all because others hold them could not be recognized.
     pub(crate) fn usual_conflicts(&self) -> Conflicts {
         let mut usual = self.conflicts.clone();
         usual.retain(|(conflict, _), _| !(self.has_locked && *conflict == Conflict::MissedLock));
@@ -408,7 +442,8 @@ impl StatementSummary {
         self.refused_tables.iter()
     }
 
-    /// Returns whether a write that required some value in this column has matched no row.
+    /// Returns whether a write to `table` with a condition of the form `column = ...` has matched
+    /// no row, as happens when a version check or a fencing token is out of date.
     pub(crate) fn has_failed_guard(&self, table: &str, column: &str) -> bool {
         let mut guards = self.failed_guards.iter();
         guards.any(|(guarded, name)| guarded.matches(table) && *name == fold(column))

@@ -17,11 +17,15 @@ pub enum Token {
     Timestamp(i64),
 }
 
-/// A function that gives the replacement of each token, in the order of their occurrence.
+/// A function that returns the replacement for a UUID or a timestamp. It is called for each one in
+/// a text, from left to right.
 pub type Replace<'a> = &'a mut dyn FnMut(Token) -> Token;
 
-/// Without hyphens, only the version and variant digits distinguish a UUID from a hash or a random
-/// token. The last alternative consumes longer hexadecimal strings, so that no part of them matches.
+/// Matches a timestamp, a UUID with hyphens, or 32 or more hexadecimal digits.
+///
+/// The last alternative finds UUIDs without hyphens, which only their version and variant digits
+/// distinguish from a hash or a random token. It consumes longer hexadecimal strings whole, so that
+/// no part of one is mistaken for a UUID.
 static PATTERN: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
         (?<date>\d{4}-\d\d-\d\d)(?<separator>[T\x20])(?<time>\d\d:\d\d:\d\d)(?:\.(?<fraction>\d+))?
@@ -102,7 +106,8 @@ fn format_token(token: Token, original: &Captures<'_>) -> String {
     }
 }
 
-/// Replaces the tokens of a text for which `rewrite` returns another text.
+/// Replaces each UUID or timestamp in `text` by the string that `rewrite` returns for it. Those for
+/// which it returns `None` stay as they are.
 pub fn rewrite_text(text: &str, rewrite: &dyn Fn(Token) -> Option<String>) -> String {
     let replace = |found: &Captures<'_>| {
         parse_token(found)
@@ -112,9 +117,12 @@ pub fn rewrite_text(text: &str, rewrite: &dyn Fn(Token) -> Option<String>) -> St
     PATTERN.replace_all(text, replace).into_owned()
 }
 
-/// Replaces each token of a text by another of the same kind, in the notation of the original.
+/// Replaces each UUID or timestamp in `text` by the one that `replace` returns, which must be of
+/// the same kind. The new value is written in the notation of the old one, for example with the
+/// same time zone.
 pub fn replace_in_text(text: &Arc<str>, replace: Replace<'_>) -> Arc<str> {
-    // Every token has four hexadecimal digits in a row, and most SQL does not.
+    // This is a fast path. Every UUID or timestamp has four hexadecimal digits in a row, and most
+    // SQL does not.
     let mut runs = text.split(|c: char| !c.is_ascii_hexdigit());
     if runs.all(|run| run.len() < 4) {
         return Arc::clone(text);
@@ -131,14 +139,19 @@ pub fn replace_in_text(text: &Arc<str>, replace: Replace<'_>) -> Arc<str> {
     }
 }
 
-/// Returns whether a word has the digits of a UUID without hyphens, whatever its version. One in 32 MD5
-/// hashes and random tokens of that length passes for a UUID.
+/// Returns whether a word consists of 32 hexadecimal digits, like a UUID without hyphens, whatever
+/// its version. MD5 hashes and many random tokens have this form too, and one in 32 of them has the
+/// version and variant bits of a real UUID by chance.
 pub(crate) fn has_uuid_form(word: &str) -> bool {
     word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Divides a text into parts, each with the token that follows it, if any. Whatever has the
-/// [form of a UUID](has_uuid_form) is set apart, so that the number of parts does not depend on chance.
+/// Splits a text at its UUIDs and timestamps. Each element is a piece of ordinary text, with the
+/// UUID or timestamp that follows it, if any.
+///
+/// Any other string of [32 hexadecimal digits](has_uuid_form), such as an MD5 hash, becomes a piece
+/// of its own. The text is thus split at the same positions whether or not the hash happens to look
+/// like a valid UUID.
 pub(crate) fn split(text: &str) -> Vec<(&str, Option<Token>)> {
     let mut parts = Vec::new();
     let mut start = 0;

@@ -1,37 +1,44 @@
-//! Decides whether a request behaves in the serial runs as it did in its test.
+//! Decides whether a request that a scan has recorded in a test behaves the same when it is sent
+//! again without concurrency.
 //!
-//! If it does not, the absence of a race means nothing. It may have been redirected to a login page,
-//! for example.
+//! If it does not, finding no race proves nothing. For example, the request may now be redirected
+//! to a login page, and never reach the code that the test exercised.
 
 use std::collections::BTreeSet;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Statement, Verb};
 
-/// The result of a request in its test, which it must have again in the same order.
+/// How a request behaved in the test that recorded it. It must behave the same when Rowlock sends
+/// it again in a serial run, or else the search for races would not exercise the same code.
 #[derive(Clone, Debug)]
 pub struct KnownTurn {
-    /// The index of its process.
+    /// The index of the process that handles the request, among the processes of the case.
     pub process: usize,
-    /// The status of its response.
+    /// The HTTP status that the request got in its test.
     pub status: u16,
-    /// Whether it must commit a statement that writes.
+    /// Whether the request must commit a write, as it did in its test.
     pub writes: bool,
-    /// The command and the table of each of its writes. If it no longer sends one, it has taken another
-    /// branch than in its test, and its race is not complete.
+    /// The command and the table of each write that the request sent in its test, such as an
+    /// `UPDATE` of `account`. If it no longer sends one of them, it has taken another branch than
+    /// in its test, and that write is not checked for races.
     pub targets: Vec<(Verb, String)>,
-    /// Where in a serial order it must have this result.
+    /// The positions in a serial order at which the request must behave like this.
     pub position: TurnPosition,
 }
 
-/// Where in a serial order a [`KnownTurn`] applies.
+/// The positions in a serial order at which a request must behave as it did in its test. It may
+/// behave differently elsewhere. For example, a request that deletes an order may get 404 if it
+/// runs before the one that creates the order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TurnPosition {
-    /// After the turns that are listed before it.
+    /// When the request runs after the requests that precede it in the list of [`KnownTurn`]s.
     AsListed,
-    /// There, and also if it comes first.
+    /// Both when the request runs after the requests that precede it in the list of [`KnownTurn`]s,
+    /// and when it runs first.
     AsListedOrFirst,
-    /// Only if it comes first, because its test did not send the requests that are listed before it.
+    /// Only when the request runs first. The requests that precede it in the list of [`KnownTurn`]s
+    /// were not part of its test, so its behavior after them is unknown.
     First,
 }
 
@@ -44,20 +51,23 @@ pub struct TurnResult {
     pub has_written: bool,
 }
 
-/// How a request has departed from its [`KnownTurn`], from the gravest way to the least.
+/// The way in which a request that was sent again has behaved differently than in its test (see
+/// [`KnownTurn`]). The variants are ordered from the most serious to the least.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Departure {
-    /// It got another status, or no response.
+    /// The request got a different status than in its test, or no response.
     Status,
-    /// It committed no write.
+    /// The request wrote in its test, but committed no write when it was sent again.
     NoWrite,
-    /// No write with this command named this table, so a part of its work has not been raced.
+    /// The request no longer sends a write with this command to this table, although it did in its
+    /// test. That part of its work has therefore not been checked for races.
     Unwritten(Verb, String),
 }
 
 impl KnownTurn {
-    /// Returns how the request has departed from its test, if it has. `results` has an element for each
-    /// serial run that may have had it in its position, and `statements` is the SQL of those runs.
+    /// Returns how the request has behaved differently than in its test, or `None` if it has
+    /// behaved the same. `results` has its result in each serial run that may have had it at the
+    /// required [`position`](Self::position), and `statements` is the SQL of those runs.
     pub fn departure<'a>(
         &self,
         results: &[TurnResult],
@@ -81,7 +91,8 @@ impl KnownTurn {
     }
 }
 
-/// Explains [`Departure::Unwritten`] for the request with this title.
+/// Returns the message for [`Departure::Unwritten`], which says that the request with this `title`
+/// no longer sends a `verb` statement to `table`.
 pub fn describe_unwritten(title: &str, verb: Verb, table: &str) -> String {
     format!(
         "{title} wrote `{table}` with {} in the test, but not when it was sent again; a row may have \
@@ -100,7 +111,9 @@ fn targets_of<'a>(
         .flat_map(|sql| Statement::batch(sql, dialect));
     let mut targets = BTreeSet::new();
     for statement in statements {
-        // Code that sends an `INSERT` and an `UPDATE` to SQLite may use an upsert on the server of the races.
+        // An upsert also counts as an `UPDATE`. The test may have run on SQLite, where the code
+        // sends an `INSERT` and an `UPDATE`, while the same code uses one upsert on the database
+        // that the race runs on.
         let is_upsert = statement.has_phrase(&["do", "update"])
             || statement.has_phrase(&["duplicate", "key", "update"]);
         for write in statement.writes() {

@@ -1,14 +1,17 @@
-//! Decides whether a search without a violation shows nothing.
+//! Decides whether a search that has found no violation is *vacuous*, which means that it has not
+//! really tested anything. For example, no two processes ever touched the same row.
 
 use rowlock_model::inconclusive::VacuousReason;
 
-/// What the runs of a finished search have exercised. The default has nothing to object to.
+/// What the runs of a finished search have exercised, from which [`vacuity`] decides whether the
+/// search has tested anything. The default value gives no reason to doubt that it has.
 #[derive(Clone, Debug, Default)]
 pub struct SearchFacts {
     /// Describes a part of a process that cannot have run as intended, such as invalid SQL whose error
     /// it has ignored.
     pub unexercised: Option<String>,
-    /// Why `no race` has no serial runs to compare with.
+    /// The reason why the built-in check `no race` has no serial runs to compare with, if it has
+    /// none. For example, a process never exits.
     pub uncompared: Option<VacuousReason>,
     /// The name of the first condition that must occur in some run, and has not.
     pub missed_condition: Option<String>,
@@ -18,7 +21,7 @@ pub struct SearchFacts {
     pub waits_for_frozen_clock: bool,
     /// Whether the processes are expected to compete for a row or a lock.
     pub needs_contention: bool,
-    /// Whether two of them may have done so.
+    /// Whether two processes may have competed for a row or a lock in some run.
     pub may_have_contention: bool,
     /// The number of processes that have sent a statement, if they were counted.
     pub active_processes: Option<usize>,

@@ -1,8 +1,10 @@
-//! Masks the parts of a body or an output in which two runs with the same inputs differ.
+//! Replaces the parts of a response body or an output in which two runs with the same inputs differ
+//! by a placeholder.
 //!
-//! A backend that reuses a recorded text must not pass a duration, a process ID or a token off as a
-//! constant. The mask covers whole words, so that it does not depend on which characters of two
-//! random values happen to agree.
+//! To save time, a backend may reuse the recorded output of a program instead of running the
+//! program again. A duration, a process ID or a token in that output would then look like a
+//! constant. The placeholder replaces whole words, so that the result does not depend on which
+//! characters of two random values happen to agree.
 
 use std::iter::zip;
 use std::sync::{Arc, LazyLock};
@@ -10,13 +12,15 @@ use std::sync::{Arc, LazyLock};
 use regex::Regex;
 use serde_json::Value;
 
-/// The word that stands for any value in a body or an output. In JSON, it is a string or part of one.
+/// The placeholder for a part of a response body or an output that varies from run to run, such as
+/// a duration. In JSON, it is a string or part of one.
 ///
-/// Two runs can agree by chance, and a backend masks only what it reuses. So another text may have a
-/// value in the same place.
+/// Another run may have a literal value at the same position. A backend inserts the placeholder
+/// only in the recorded texts that it reuses, and only where two runs have actually differed.
 pub const VARIES: &str = "~varies~";
 
-/// A run of white space, one separator, or a word. A date and its time are one word.
+/// Matches one piece of a text: a sequence of whitespace, one separator, or a word. A date followed
+/// by a time, such as `2026-01-01 10:00:00`, is one word.
 static PIECE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?x)
         \s+
@@ -36,7 +40,8 @@ pub fn mask(first: &Arc<str>, second: &str) -> Arc<str> {
         .into()
 }
 
-/// Returns `None` unless both texts are JSON objects or arrays.
+/// Returns the JSON document `first` with [`VARIES`] wherever `second` differs from it, or `None`
+/// unless both texts are JSON objects or arrays.
 fn mask_document(first: &str, second: &str) -> Option<String> {
     let parse = |text: &str| {
         let document = serde_json::from_str::<Value>(text).ok();
@@ -79,8 +84,9 @@ fn mask_words(first: &str, second: &str) -> String {
     mask_parts(&pieces, mask_piece).concat()
 }
 
-/// Applies `mask_part` to the parts that differ. If the texts have different numbers of parts, only
-/// their common start and end are kept.
+/// Compares two texts that have been split into lines or words, and replaces each part that differs
+/// by the result of `mask_part`. If the texts have different numbers of parts, their common start
+/// and end are kept, and one [`VARIES`] replaces everything in between.
 fn mask_parts(
     [first, second]: &[Vec<&str>; 2],
     mask_part: impl Fn(&str, &str) -> String,

@@ -1,22 +1,33 @@
-//! Learns which values are generated, from serial runs.
+//! Learns from the serial runs which values are generated, such as keys, tokens and process IDs.
 //!
-//! Three kinds of evidence make a place *volatile*:
+//! A [`Place`] is a location in an outcome, such as a column or a field of a JSON response. It is
+//! *volatile* if it holds generated values. There are three kinds of evidence for that:
 //!
-//! * The *perturbed run* disagrees with the run that it repeats. That finds generated keys,
-//!   wherever they are copied to, and numbers that depend on the clock.
-//! * Runs of the same order by other instances or with other seeds disagree on a value that is not
-//!   in the initial state. That finds tokens and the identities of processes.
-//! * A run stores a new UUID.
+//! * The place differs in the *perturbed run*, which repeats a serial run with other generated
+//!   keys. That finds the keys wherever they are copied to, and also numbers that depend on the
+//!   clock.
+//! * Runs of the same order by other instances of a process, or with other random seeds, have
+//!   different values there that are not in the initial rows. That finds tokens, and values that
+//!   identify a process.
+//! * A run stores a new UUID there.
 //!
-//! Volatile places that share a value form a *domain*. Its values are renamed, which keeps track of
-//! the rows and the answers that refer to each other. They are erased only if nothing stores them, or at
-//! a place where a process has been seen to put its own name on all the work that it got.
+//! Volatile places that share a value form a *domain*, such as `orders.id`, `item.order_id` and the
+//! field `id` of a response. The values of a domain are *renamed*: two runs are equal if replacing
+//! the values of one consistently gives the other. That preserves which rows and answers refer to
+//! each other.
 //!
-//! The key of an existing row is never erased. If runs of the same order pick different rows, a
-//! concurrent run may pick yet another one with the same seed, so those keys are renamed: picking a
-//! row twice still differs from picking two.
+//! Values are instead *erased*, that is, ignored altogether, if no row or effect stores them, like
+//! a CSRF token. They are also erased in a column such as `locked_by`, where a worker writes its
+//! own name on all the jobs that it takes, because concurrent workers may divide the jobs in any
+//! way.
 //!
-//! The random values of the server are found separately, by [`draws`].
+//! The key of an existing row is never erased. If runs of the same order pick different rows, such
+//! as a random voucher, a concurrent run may pick yet another one even with the same seed. Those
+//! keys are therefore renamed, so that handing out one voucher twice still differs from handing out
+//! two.
+//!
+//! Random values from the database server, such as those of `random()`, are found separately, by
+//! [`draws`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,50 +37,70 @@ use crate::lines::{Atom, Line, Place, looks_generated};
 use crate::outcome::Sample;
 use crate::varying::VARIES;
 
-/// The tolerance for a number that depends on the clock, as a multiple of its change in the
-/// perturbed run.
+/// Determines the tolerance for a fraction that varies between runs, such as a token bucket that
+/// refills with time. The tolerance is this multiple of the change that was seen when a serial run
+/// was repeated.
 const TOLERANCE_FACTOR: f64 = 4.0;
 
-/// The tolerance for floating-point numbers, whose sum depends on the order of its terms.
+/// The relative tolerance for floating-point numbers. A sum of such numbers depends slightly on the
+/// order of its terms, which concurrency can change.
 const FLOAT_TOLERANCE: f64 = 1e-9;
 
-/// The number of digits from which two random integers do not coincide by chance.
+/// The number of digits from which a random integer is treated as a unique token, because two such
+/// integers are practically never equal by chance.
 const UNIQUE_DIGITS: usize = 9;
 
 /// How a value is compared.
 pub(crate) enum Treatment {
     Exact,
-    /// It equals a number that is at most this far away.
+    /// The value is a number, and counts as equal to any that is at most this far away.
     Approximate(f64),
-    /// It is renamed among the values of the domain with this number.
+    /// The value is a key or a token. It may differ between runs, but must occur in the same rows
+    /// and answers. The number identifies its *domain*, which is the set of columns and fields that
+    /// share such values.
     Renamed(usize),
+    /// The value is ignored.
     Erased,
 }
 
+/// What has been learned about which values are generated, and therefore how each value is
+/// compared. See [`Volatility::treatment`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Volatility {
-    /// The atoms of the initial state, by place and as a whole.
+    /// The values in the initial rows, each with its location. `existing` has the same values
+    /// without their locations.
     initial: BTreeSet<(Place, Atom)>,
     existing: BTreeSet<Atom>,
-    /// The atoms that the perturbed run has confirmed, although they are at a volatile place.
+    /// The values that stayed the same when a serial run was repeated with other keys, although
+    /// other values at their location changed. They are constants, such as a reference to an
+    /// existing row, and are compared exactly.
     stable: BTreeSet<(Place, Atom)>,
-    /// The domain of each volatile place.
+    /// Maps each location that holds generated values to the number of its *domain*. Locations that
+    /// share values, such as `orders.id` and `item.order_id`, have the same domain.
     domains: BTreeMap<Place, usize>,
-    /// The volatile places at which only words that look generated are.
+    /// The locations at which only UUIDs and random-looking words count as generated. A number or a
+    /// plain word there, such as `expired`, is compared exactly.
     tokens: BTreeSet<Place>,
+    /// The domains whose values are matched up between runs. The values of other domains are
+    /// ignored.
     renamed: BTreeSet<usize>,
-    /// The places in those domains whose values follow the process. See [`Self::choose_renamed`].
+    /// The locations at which a process writes its own name or ID on the work that it takes, such
+    /// as a column `locked_by`. Their generated values are ignored, because concurrent workers may
+    /// divide the work in any way. See [`Self::choose_renamed`].
     signatures: BTreeSet<Place>,
-    /// The places that hold values of a row that was picked at random.
+    /// The locations that hold a value of an existing row which the program has picked at random,
+    /// such as the code of the voucher that it hands out.
     picks: BTreeSet<Place>,
     tolerances: BTreeMap<Place, f64>,
-    /// The places that hold random values of the server.
+    /// The locations that hold random values, such as results of SQL's `random()`, each with the
+    /// values that were seen there.
     drawn: BTreeMap<Place, Drawn>,
-    /// The places at which a backend has [masked](crate::varying) a word in some run.
+    /// The locations in responses and outputs at which some run has had the placeholder [`VARIES`],
+    /// which a backend inserts for a word that it has seen vary.
     masked: BTreeSet<Place>,
 }
 
-/// The sorted atoms at each place.
+/// All values that a run has at each location, such as a column, in sorted order.
 type Contents<'a> = BTreeMap<&'a Place, Vec<&'a Atom>>;
 
 fn contents(lines: &[Line]) -> Contents<'_> {
@@ -93,7 +124,8 @@ fn largest_change(first: &[f64], second: &[f64]) -> f64 {
     changes.fold(0.0, f64::max)
 }
 
-/// Returns the places at which two runs have equally many atoms, but not the same ones.
+/// Returns the locations at which two runs have the same number of values but not the same values,
+/// each with the values of both runs. Differences in timestamps do not count.
 fn disagreements<'a>(
     first: &'a Contents<'a>,
     second: &'a Contents<'a>,
@@ -107,8 +139,11 @@ fn disagreements<'a>(
 }
 
 impl Volatility {
-    /// `initial` holds the atoms that every run started with. `perturbed` holds the changes of a
-    /// run and of its repetition.
+    /// Learns which values are generated from the serial runs in `samples`.
+    ///
+    /// `initial` has the values of the initial rows that all runs have in common. `perturbed` has
+    /// the changes of the first complete serial run, and those of its repetition with other
+    /// generated keys.
     pub(crate) fn learn(
         initial: BTreeSet<(Place, Atom)>,
         samples: &[Sample],
@@ -133,7 +168,10 @@ impl Volatility {
         learned
     }
 
-    /// Learns from the UUIDs in some serial runs, and from those of them that have the same order.
+    /// Learns where generated values are from the serial runs in `samples`. A location holds
+    /// generated values if a run stores a new UUID there, or if two runs of the same order have
+    /// different tokens or process IDs there. Locations with the placeholder [`VARIES`] are
+    /// recorded too.
     pub(crate) fn compare_samples(&mut self, samples: &[Sample]) {
         let mut first_of_order: BTreeMap<_, (&Sample, Contents<'_>)> = BTreeMap::new();
         for sample in samples {
@@ -152,7 +190,8 @@ impl Volatility {
         }
     }
 
-    /// Returns the places at which some lines have a masked word, and which are still compared.
+    /// Returns the locations at which a response or an output in `lines` has the placeholder
+    /// [`VARIES`], and which are not yet known to vary.
     pub(crate) fn unknown_masks(&self, lines: &[Line]) -> Vec<Place> {
         let answers = lines.iter().filter(|line| line.actor().is_some());
         let is_unknown = |(place, atom): &&(Place, Atom)| {
@@ -163,8 +202,12 @@ impl Volatility {
         atoms.map(|(place, _)| place.clone()).collect()
     }
 
-    /// Returns whether an atom is masked, or could have been. `null` or a plain word in the place of a
-    /// token is another answer.
+    /// Returns whether a value is ignored because some run has the placeholder [`VARIES`] at its
+    /// location.
+    ///
+    /// Only a value that could itself be generated is ignored, such as a number or a token. A
+    /// `null` or a plain word still counts, so `{"token": "expired"}` differs from a response with
+    /// a real token.
     fn is_masked(&self, (place, atom): &(Place, Atom)) -> bool {
         let may_vary = match atom {
             Atom::Null => false,
@@ -178,13 +221,16 @@ impl Volatility {
         may_vary && self.masked.contains(place)
     }
 
-    /// Erases the values that may vary at these places.
+    /// Records that some run has the placeholder [`VARIES`] at these locations, so that numbers and
+    /// tokens there are ignored from now on.
     pub(crate) fn add_masked(&mut self, places: Vec<Place>) {
         self.masked.extend(places);
     }
 
-    /// Learns from the perturbed run of another order than the first. The places that only it reveals
-    /// are erased, not renamed.
+    /// Learns where generated keys are by comparing `base`, a serial run of an order other than the
+    /// first, with `perturbed`, its repetition with other keys. At locations that only this
+    /// comparison reveals, the keys are ignored altogether instead of having their references
+    /// checked.
     pub(crate) fn compare_order(&mut self, base: &[Line], perturbed: &[Line]) {
         self.compare_perturbed(&contents(base), &contents(perturbed));
     }
@@ -216,7 +262,12 @@ impl Volatility {
         }
     }
 
-    /// Compares the changes of runs with other random values. `keep` selects what to learn from them.
+    /// Learns where random values are, by comparing `runs`, which are the changes of repetitions of
+    /// one serial order. `keep` can narrow or discard the varying values of each location before
+    /// they are recorded.
+    ///
+    /// If those values all come from one column of the initial rows, the program has picked a row
+    /// at random, and they are treated as keys. Otherwise they are ignored in comparisons.
     pub(crate) fn compare_draws(&mut self, runs: &[&[Line]], keep: fn(Drawn) -> Option<Drawn>) {
         for (place, drawn) in draws::find(runs) {
             let Some(drawn) = keep(drawn) else {
@@ -231,7 +282,9 @@ impl Volatility {
         }
     }
 
-    /// Returns whether an atom is a random value, unless it is a token whose copies are tracked.
+    /// Returns whether a value is random and must therefore be ignored. This is false for a random
+    /// token that is long enough to be unique and is known as a generated value, because the judge
+    /// then checks that its copies in rows and responses agree.
     pub(crate) fn is_drawn(&self, placed: &(Place, Atom)) -> bool {
         let is_unique = |atom: &Atom| match atom {
             Atom::Word(word) => looks_generated(word),
@@ -239,14 +292,16 @@ impl Volatility {
             _ => false,
         };
         self.drawn.get(&placed.0).is_some_and(|drawn| {
-            // The place decides, because one number from a large range can be short by chance.
+            // Decide by all the values seen at this location, not by this one, because a random
+            // number from a large range can be short by chance.
             let is_tracked =
                 || drawn.varying.iter().any(is_unique) && self.domain(placed).is_some();
             drawn.contains(&placed.1) && !is_tracked()
         })
     }
 
-    /// Returns whether an atom is a number that was computed from the time.
+    /// Returns whether a value is a number that is presumably computed from the time, because
+    /// fractions at its location have varied between repetitions of a serial run.
     pub(crate) fn depends_on_clock(&self, (place, atom): &(Place, Atom)) -> bool {
         matches!(atom, Atom::Number(..)) && self.tolerances.contains_key(place)
     }
@@ -255,7 +310,8 @@ impl Volatility {
         !self.tolerances.is_empty()
     }
 
-    /// Extends each tolerance to the variation among several repetitions of `base`.
+    /// Increases the tolerance of each location with varying fractions, so that it covers the
+    /// variation between the serial run `base` and all its `repetitions`.
     pub(crate) fn widen_tolerances(&mut self, base: &[Line], repetitions: &[Vec<Line>]) {
         let base = contents(base);
         let others = Vec::from_iter(repetitions.iter().map(|lines| contents(lines)));
@@ -269,7 +325,9 @@ impl Volatility {
                     all.extend(other);
                 }
             }
-            // Many random numbers change little in sorted order, but each can be anywhere in the range.
+            // The runs were compared in sorted order above. With many random numbers, the nth
+            // smallest changes little between runs, although a single number can be anywhere in the
+            // range. So also cover the width of the widest cluster of values.
             all.sort_by(f64::total_cmp);
             let ranges = all.chunk_by(|a, b| b - a <= *tolerance);
             let widest = ranges
@@ -279,8 +337,12 @@ impl Volatility {
         }
     }
 
-    /// Compares two runs of the same order. A small random choice, such as an amount or a status,
-    /// stays exact, because the serial runs have every seed that a concurrent one has.
+    /// Learns where tokens and process IDs are, by comparing `first` and `second`, the values of
+    /// two runs of the same serial order with other instances or random seeds. `sample` is the run
+    /// that `first` comes from.
+    ///
+    /// A small random choice, such as an amount or a status, is still compared exactly. The serial
+    /// runs cover every seed that a concurrent run can have, so one of them makes the same choice.
     fn compare_instances(&mut self, sample: &Sample, first: &Contents<'_>, second: &Contents<'_>) {
         for (place, [ours, theirs]) in disagreements(first, second) {
             let is_new = |atom: &&&Atom| !theirs.contains(atom) && !self.existing.contains(atom);
@@ -294,7 +356,8 @@ impl Volatility {
             let is_stored_twice = ours.iter().filter(|other| *other == atom).count() > 1;
             match atom {
                 Atom::Word(word) if looks_generated(word) => self.add(place, true),
-                // Whichever instance comes first puts its name or process ID on all the work.
+                // This looks like a worker's name, such as `w1`. In a serial run, the first worker
+                // takes all the jobs, so it writes its name or process ID on several rows.
                 Atom::Word(word) if is_stored_twice && word.contains(|c: char| c.is_numeric()) => {
                     self.add(place, false);
                 }
@@ -310,7 +373,8 @@ impl Volatility {
         }
     }
 
-    /// Returns whether one place of the initial state holds all atoms of two runs, as a key does.
+    /// Returns whether all values in `ours` and `theirs` occur in one and the same column of the
+    /// initial rows. That suggests that they are keys of existing rows. `ours` must not be empty.
     fn is_key(&self, ours: &[&Atom], theirs: &[&Atom]) -> bool {
         let places = self.initial.iter().filter(|(_, atom)| atom == ours[0]);
         places.into_iter().any(|(place, _)| {
@@ -319,7 +383,9 @@ impl Volatility {
         })
     }
 
-    /// Returns the domain of an atom that is generated.
+    /// Returns the *domain* of a generated value, which is a number that is shared by all columns
+    /// and fields that refer to each other, such as `orders.id` and `item.order_id`. Returns `None`
+    /// if the value is not generated, for example because it is in the initial rows.
     pub(crate) fn domain(&self, (place, atom): &(Place, Atom)) -> Option<usize> {
         let domain = *self.domains.get(place)?;
         let is_generated = match atom {
@@ -336,8 +402,12 @@ impl Volatility {
             .then_some(domain)
     }
 
-    /// Joins the domains that share a value. Small numbers coincide by chance, except in the
-    /// perturbed run.
+    /// Merges the domains (sets of related columns and fields) that have a generated value in
+    /// common in `lines`, since one of them then refers to the other.
+    ///
+    /// Numbers are considered only if `compares_numbers` is true. In an ordinary run, unrelated
+    /// tables both have a key 1 by chance. Only in the perturbed run does each table have its own
+    /// range of keys.
     fn join_domains(&mut self, lines: &[Line], compares_numbers: bool) {
         let mut first_places: BTreeMap<&Atom, &Place> = BTreeMap::new();
         for placed @ (place, atom) in lines.iter().flat_map(Line::atoms) {
@@ -366,16 +436,25 @@ impl Volatility {
         values
     }
 
-    /// Chooses the domains to rename, which are those that a serial run stores. Also finds their
-    /// *signatures*: the places at which one turn puts a new value on several rows or effects, where a
-    /// concurrent run may divide those among the processes. An example is the column `locked_by` of a
-    /// queue. The key of a purchase in its items is no signature, because each turn adds items of its own.
-    /// Neither is a value that the next turn replaces, because the first has then not taken any work away.
+    /// Decides which generated values have their references checked, and fills in `renamed` and
+    /// `signatures`.
+    ///
+    /// References are checked in every domain (set of related columns and fields) whose values a
+    /// serial run stores in a row or an effect. The exception is a *signature*: a location at which
+    /// one process writes the same new value on several rows or effects that concurrent processes
+    /// could have divided among themselves. For example, the first worker of a serial run takes all
+    /// jobs and writes its name in `locked_by`. In a concurrent run, each worker may take some of
+    /// the jobs, which is correct too.
+    ///
+    /// Two similar cases are not signatures. An order's key on its items is not, because each
+    /// request adds items of its own. Neither is a value that the next process replaces, because
+    /// the first process has then not taken any work away from it.
     fn choose_renamed(&mut self, samples: &[Sample]) {
         let mut repeated = BTreeSet::new();
         let mut divisible = BTreeSet::new();
         let mut replaced = BTreeSet::new();
-        // The earlier runs of an order precede it, so the last one of each length is its prefix.
+        // The samples list each order after its prefixes. The latest sample with one process fewer
+        // is therefore the state before this sample's last process ran.
         let mut prefixes: BTreeMap<usize, Contents<'_>> = BTreeMap::new();
         for sample in samples {
             let stored = self.stored_values(&sample.lines);
@@ -411,9 +490,13 @@ impl Volatility {
         self.signatures = signatures.map(|place| (*place).clone()).collect();
     }
 
-    /// Returns whether the actors compete for the rows or effects that get a generated value at a place:
-    /// a complete run does not simply have those that each of its actors has alone. Two customers who
-    /// each attach their own items to a new order do not compete.
+    /// Returns whether the processes compete for the rows or effects that get a generated value at
+    /// `place`. They do if a complete serial run does not simply have the sum of what each process
+    /// produces when it runs alone.
+    ///
+    /// For example, two workers compete for jobs: each takes all of them when it runs alone, but
+    /// the second gets none after the first. Two customers who each attach their own items to a new
+    /// order do not compete.
     fn is_contested(&self, place: &Place, samples: &[Sample]) -> bool {
         samples.iter().filter(|s| s.is_complete).any(|complete| {
             let turns = complete.order.chunks(1);
@@ -423,8 +506,10 @@ impl Volatility {
         })
     }
 
-    /// Returns the rows and effects of a run that have a generated value at a place. Each consists of its
-    /// atoms other than generated values and times, and of its [sign](Line::sign).
+    /// Returns the rows and effects of a serial run that have a generated value at `place`. Each is
+    /// reduced to its values other than generated ones and timestamps, so that it can be compared
+    /// between runs, and comes with its [sign](Line::sign): 1 if the run added it, and -1 if the
+    /// run removed it.
     fn signed_lines<'a>(
         &self,
         place: &Place,
@@ -449,11 +534,13 @@ impl Volatility {
         self.domain(placed).is_some()
     }
 
-    /// Erases all generated values instead of renaming them.
+    /// Stops checking the references between generated values. From now on, all generated keys and
+    /// tokens are ignored in comparisons.
     pub(crate) fn rename_nothing(&mut self) {
         self.renamed.clear();
     }
 
+    /// Returns how a value at a location is compared between runs.
     pub(crate) fn treatment(&self, placed: &(Place, Atom)) -> Treatment {
         if self.is_drawn(placed) || self.is_masked(placed) {
             return Treatment::Erased;

@@ -1,9 +1,15 @@
-//! Separates the races of a process by the places at which it can be paused.
+//! Tells the different races of one process apart, by finding the statements after which a pause
+//! causes each of them.
 //!
-//! The process is paused after one of its statements, the others run, and then it resumes. A *fact* is
-//! one thing that is wrong with such a run, and its *race window* is a stretch of pauses that all have it.
-//! The statement that opens a window is the one whose result the process should not have relied on. Most
-//! other stale reads, such as that of a session, open none.
+//! The caller makes one run for each statement of the process. In that run, the process is paused
+//! after the statement, the other processes run, and then it resumes. A *fact* is one thing that is
+//! wrong with such a run, such as a table that differs. A *race window* is a sequence of
+//! consecutive pauses that all produce the same fact.
+//!
+//! For example, a request loads its session, reads a balance, and then writes the new balance. A
+//! pause after the first statement does no harm, but a pause after the second loses an update. The
+//! window therefore opens at the read of the balance, which is the result that the request should
+//! not have relied on. Most other stale reads, like that of the session, open no window.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,46 +18,60 @@ use rowlock_model::Outcome;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::sql_text::Verb;
 
-/// The symptoms of a run that no serial run matches.
+/// What is wrong with a concurrent run whose outcome matches no serial run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Symptoms {
     /// The finding of the judge.
     pub finding: Finding,
-    /// Whether an error was not handled, which the kind does not tell if something worse has happened.
+    /// Whether a request or process had an unhandled error. The kind of the finding does not show
+    /// this if something worse has also happened, such as a duplicate row.
     pub has_failed: bool,
 }
 
-/// The result of a pause just after a statement.
+/// The result of a run in which a process was paused just after one of its statements, while the
+/// other processes ran.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause<'a> {
-    /// Whether the statement [may be a check](may_be_check).
+    /// Whether the statement before the pause has a result that [can go stale](may_be_check), as a
+    /// `SELECT` does.
     pub follows_check: bool,
-    /// The symptoms of the run, if it has any.
+    /// What is wrong with the run, or `None` if it is correct.
     pub symptoms: Option<&'a Symptoms>,
 }
 
-/// A race, as indexes into a list of pauses.
+/// A *race window*: a sequence of consecutive statements of one process, such that pausing the
+/// process after any of them causes the same problem. Typically it extends from a read to the write
+/// that relies on it. All indexes refer to the list of pauses that was passed to [`windows`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// The first pause that has its facts.
+    /// The index of the first pause that causes this window's problem.
     pub start: usize,
-    /// The starts of the earlier windows that are still open there, in ascending order.
+    /// The `start` of each earlier window whose own problem still occurs at this window's first
+    /// pause, in ascending order.
     pub enclosing: Vec<usize>,
-    /// The pause that has them with the fewest others, and among those with the worst kind.
+    /// The index of the pause that is the best example of this window's problem. It is the one
+    /// whose run has the fewest other problems, and among those the most severe kind of finding.
     pub clearest: usize,
-    /// Whether a write opens it while a window that is at least as bad is open. Unless it has a check
-    /// of its own, the other process then only meets a later stage of the same race.
+    /// Whether the window starts after a statement whose result cannot go stale, such as a write,
+    /// and the previous pause already had a finding that is at least as severe. Such a window is
+    /// usually the same race seen at a later point, so it is worth reporting only if a stale read
+    /// of its own is found.
     pub is_later_stage: bool,
 }
 
+/// One thing that is wrong with a run: a table, column or part of an answer that differs from the
+/// serial runs, or an unhandled error.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fact {
     Differs(Subject),
     Failure,
 }
 
-/// Returns whether another process can make the outcome of a statement stale. A write that has matched
-/// rows has checked and changed them in one step.
+/// Returns whether a statement with this outcome can be the *check* of a check-then-act race, that
+/// is, whether another process can make its result stale.
+///
+/// That applies to a query, and to an `UPDATE` or a `DELETE` that matched no row. It does not apply
+/// to a write that matched rows, because that has tested and changed them atomically.
 pub fn may_be_check(outcome: Option<&Outcome>) -> bool {
     let Some(Outcome::Done(result)) = outcome else {
         return false;
@@ -64,8 +84,11 @@ pub fn may_be_check(outcome: Option<&Outcome>) -> bool {
     }
 }
 
-/// Returns the subjects that tell races apart. Beside wrong data or an error, the text of an answer
-/// does not, since it shows whatever else the process has read.
+/// Returns the subjects of a finding (the tables, columns and so on that differ) by which one race
+/// can be distinguished from another.
+///
+/// Response bodies, redirects and outputs are omitted, unless the finding is only about an answer.
+/// They reflect everything that the process has read, so they vary between runs of the same race.
 pub fn telling_subjects(finding: &Finding) -> impl Iterator<Item = &Subject> {
     let subjects = finding.subjects.iter();
     subjects.filter(|subject| is_telling(finding, subject))
@@ -89,7 +112,8 @@ impl Symptoms {
     fn has(&self, fact: &Fact) -> bool {
         match fact {
             Fact::Failure => self.has_failed,
-            // An error page is not a second success.
+            // After an unhandled error, the status differs only because of that error. This is not
+            // the same problem as a wrong status without an error, such as a second 201.
             Fact::Differs(Subject::Status | Subject::ExitStatus) if self.has_failed => false,
             Fact::Differs(subject) => {
                 is_telling(&self.finding, subject) && self.finding.includes(subject)
@@ -107,20 +131,26 @@ impl Symptoms {
         earlier.is_none_or(|earlier| self.finding.kind < earlier.finding.kind)
     }
 
-    /// Returns a key by which the better example of a race comes first: the worse kind, and then a
-    /// process that gets as far as its act.
+    /// Returns a sort key that puts the better example of a race first. A more severe kind of
+    /// finding is better. For the same kind, a run without an unhandled error is better, because
+    /// its process gets as far as the write that relies on the stale read.
     pub fn rank(&self) -> impl Ord + use<> {
         (self.finding.kind, self.has_failed)
     }
 
-    /// Returns whether it has a fact that the run of an earlier pause lacks, or a worse kind.
+    /// Returns whether this run has a problem that `earlier` lacks, or a more severe kind of
+    /// finding. `earlier` describes the run with an earlier pause, and is `None` if that run was
+    /// correct.
     pub fn exceeds(&self, earlier: Option<&Symptoms>) -> bool {
         self.is_worse_than(earlier) || !self.facts_beyond(earlier).is_empty()
     }
 }
 
-/// Returns the windows of one process, given its pauses in the order of its statements. The pause before
-/// the first statement is a serial run, and is not among them.
+/// Finds the race windows of one process. `pauses` has the result of pausing it after each of its
+/// statements, in the order of those statements. A window starts at each pause that has a new or a
+/// more severe problem than the previous pause.
+///
+/// A pause before the first statement would be a serial run, so `pauses` does not include one.
 pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
     let mut extents: Vec<Range<usize>> = Vec::new();
     let window = |start: usize| {
@@ -152,8 +182,10 @@ pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
     (0..pauses.len()).filter_map(window).collect()
 }
 
-/// Returns whether a finding has nothing that the runs in some windows lack, and is no worse than they
-/// are. Its order then only combines their races, or shows one in a less readable way.
+/// Returns whether `finding` adds nothing to the races that are already `known`. That is the case
+/// if each of its [distinguishing subjects](telling_subjects) occurs in one of them, and one of
+/// them is at least as severe. Its run then only combines known races, or shows one of them less
+/// clearly.
 pub fn is_explained_by(finding: &Finding, known: &[&Symptoms]) -> bool {
     let is_failure = matches!(finding.kind, FindingKind::Failed | FindingKind::Error);
     let is_known = |subject| {
@@ -164,7 +196,8 @@ pub fn is_explained_by(finding: &Finding, known: &[&Symptoms]) -> bool {
     let is_as_bad = |symptoms: &&Symptoms| {
         symptoms.finding.kind <= finding.kind && (symptoms.has_failed || !is_failure)
     };
-    // These end a run before it is judged.
+    // A blocked process or a leaked lock ends a run before it is compared with the serial runs, so
+    // no known difference from those can explain it.
     !matches!(finding.kind, FindingKind::Stuck | FindingKind::Leak)
         && known.iter().any(is_as_bad)
         && telling_subjects(finding).all(is_known)
@@ -174,7 +207,8 @@ pub fn is_explained_by(finding: &Finding, known: &[&Symptoms]) -> bool {
 mod tests {
     use super::*;
 
-    /// Reads a kind followed by tables, `status`, `body` and `!` for a failure. An empty text holds.
+    /// Parses symptoms such as `twice log status !`: the kind of finding, followed by table names,
+    /// `status`, `body`, and `!` for an unhandled error. An empty text means a correct run.
     fn symptoms(text: &str) -> Option<Symptoms> {
         let mut words = text.split_whitespace();
         let kind = words.next()?.parse().unwrap();
@@ -191,8 +225,9 @@ mod tests {
         })
     }
 
-    /// Each pause is `r:` after a read or `w:` after a write, followed by its symptoms.
-    /// The result lacks the later stages.
+    /// Returns the `start` and the `clearest` pause of each window, except for those with
+    /// `is_later_stage`. Each pause is written as `r:` (after a read) or `w:` (after a write),
+    /// followed by its symptoms.
     fn starts(pauses: &[&str]) -> Vec<(usize, usize)> {
         let all = Vec::from_iter(pauses.iter().map(|text| symptoms(&text[2..])));
         let pauses = pauses.iter().zip(&all).map(|(text, symptoms)| Pause {

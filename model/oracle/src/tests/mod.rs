@@ -44,7 +44,8 @@ impl Pair {
         pair.serial(initial, &[])
     }
 
-    /// Creates a run from its final tables, and the exit status and the writes of each process.
+    /// Creates a run. `text` describes its final tables, and `processes` has the exit status and
+    /// the number of committed writes of each process.
     fn run(&self, text: &str, processes: &[(i32, u32)]) -> Run {
         let participant = |&(status, writes)| Participant {
             group: "app".into(),
@@ -338,7 +339,8 @@ fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
     let mut pair = Pair::new(&state(0))
         .serial(&state(1), ONE)
         .serial(&state(2), BOTH);
-    // A real server takes its time, and a JavaScript driver drops the microseconds of the setup.
+    // Imitate a real server: the runs take 0.3 s, and the initial timestamp has microseconds, which
+    // a JavaScript driver drops.
     pair.initial = tables(&format!("plan(until): now+{}", DAY + 999)).into();
     pair.serial[0].run.tables = pair.initial.to_vec();
     for serial in &mut pair.serial {
@@ -447,7 +449,9 @@ fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
     );
 }
 
-/// Judges a run, given the initial state, the complete serial run, and its repetitions with other draws.
+/// Judges the run whose final tables are `text`. `initial` has the initial tables, `serial` those
+/// after the complete serial run, and `redrawn` those after its repetitions with other random
+/// values.
 fn judge_with_draws(initial: &str, serial: &str, redrawn: &[&str], text: &str) -> Option<String> {
     let pair = Pair::new(initial).serial(serial, BOTH);
     let redrawn = Vec::from_iter(redrawn.iter().map(|text| pair.run(text, BOTH)));
@@ -492,7 +496,8 @@ fn draws_that_pick_rows_do_not_erase_their_values() {
     assert_ne!(judgment, None);
 }
 
-/// Returns the oracle of one serial run, before and after it has learned from `repetitions` of that.
+/// Returns two oracles for the serial runs of `pair`: one before and one after it has learned from
+/// `repetitions`, which are the final tables of further runs of one serial order.
 fn repeated_oracles(pair: &Pair, perturbed: &str, repetitions: &[&str]) -> [Oracle; 2] {
     let oracle = Oracle::new(&pair.serial, &[pair.run(perturbed, BOTH)], &[]).unwrap();
     let runs = Vec::from_iter(repetitions.iter().map(|text| pair.run(text, BOTH)));

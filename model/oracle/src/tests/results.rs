@@ -1,4 +1,5 @@
-//! The rules of the judge, one row of a table for each situation.
+//! Tests of the judge's rules. Most tests are tables in which each row describes one run and its
+//! expected result.
 
 use std::sync::Arc;
 
@@ -11,8 +12,9 @@ use crate::{
     StatementSummary, Table, judge,
 };
 
-/// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
-/// row, or by `?false` if it returns that. A final `accepted` stands for `on_error = "continue"`.
+/// Records one statement in `summary`. In `text`, the SQL may be followed by `?` and an SQLSTATE if
+/// it fails, by `?none` if it finds no row, or by `?false` if it returns false. A final `accepted`
+/// means that the step has `on_error = "continue"`.
 fn record(summary: &mut StatementSummary, text: &str, is_in_transaction: &mut bool) {
     let accepts_error = text.ends_with(" accepted");
     let text = text.trim_end_matches(" accepted");
@@ -67,7 +69,9 @@ fn answer(text: &str) -> Answer {
     }
 }
 
-/// Parses the statements of a process, `=>`, and its answers, which `&` separates. `!NAME` is an effect.
+/// Parses a process such as `UPDATE t; !mail => POST /a 200`. Its statements, separated by `;`,
+/// come before `=>`, and its answers, separated by `&`, after it. `!NAME` in place of a statement
+/// adds an effect to `events`.
 fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
     let (statements, answers) = text.split_once("=>").unwrap();
     let mut summary = StatementSummary::default();
@@ -92,7 +96,7 @@ fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
     }
 }
 
-/// The serial runs of two identical actors.
+/// The serial runs of a program under test, usually of two identical requests or processes.
 struct Program {
     initial: Arc<[Table]>,
     serial: Vec<SerialRun>,
@@ -100,7 +104,8 @@ struct Program {
 }
 
 impl Program {
-    /// Each turn is the tables after it, and what its actor does.
+    /// Creates the serial runs of two identical processes. `first` and `second` each have the
+    /// tables after that process has run, and what it does in the notation of [`participant`].
     fn new(initial: &str, [first, second]: [(&str, &str); 2]) -> Program {
         let mut program = Program {
             initial: tables(initial).into(),
@@ -144,7 +149,8 @@ impl Program {
         Oracle::new(&self.serial, &self.perturbed, &[]).unwrap()
     }
 
-    /// Each case is the final tables, what the processes do, and the expected [`result`].
+    /// Judges concurrent runs and checks their results. Each case has the final tables, what each
+    /// process does, and the expected [`result`].
     #[track_caller]
     fn assert(&self, cases: &[(&str, &[&str], &str)]) {
         let oracle = self.oracle();
@@ -200,7 +206,8 @@ fn an_exemption_hides_only_the_difference_that_it_names() {
 type Named<'a> = [(&'a str, &'a str)];
 
 impl Program {
-    /// Each of `orders` is the tables after some turns, and those turns.
+    /// Creates the serial runs of different processes. Each element of `orders` has the final
+    /// tables of one serial run, and its processes in the order in which they ran.
     fn of_orders(initial: &str, orders: &[(&str, &Named<'_>)]) -> Program {
         let mut program = Program {
             initial: tables(initial).into(),
@@ -282,8 +289,8 @@ fn a_migration_gives_way_only_to_a_lock_timeout() {
     }
 }
 
-/// Returns the result of the serial run in which a process follows `other`. That process does as in
-/// `before` when it runs first, and as in `after` in that run. It changes no row.
+/// Judges the serial run in which a process runs after the process `other`. `before` describes what
+/// the process does when it runs first, and `after` what it does after `other`. No rows change.
 fn result_after(other: &str, before: &str, after: &str) -> String {
     const ROWS: &str = "t(id,a): 1,x";
     let other = ("other", other);
@@ -309,16 +316,16 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
         (SCRIPT, "UPDATE t ?23502 => stopped 23502", "broken t"),
         (SCRIPT, "UPDATE t ?42703 => stopped 42703", "broken t"),
         (SCRIPT, "UPDATE t ?23502 accepted => script", "holds"),
-        // It has used up its retries.
+        // The step has used up its retries, and the script continues without the write.
         (SCRIPT, "UPDATE t ?23502 => script", "refused t"),
         (PROGRAM, "UPDATE t ?42703 => trace 1", "broken t"),
-        // It cannot decode a new type.
+        // The query succeeds, but the program cannot decode the column's new type.
         (PROGRAM, "SELECT a FROM t => trace 1", "broken "),
         (PROGRAM, "UPDATE t ?23502 => exit 0", "refused t"),
         (PROGRAM, "UPDATE t ?0A000; UPDATE t => exit 0", "holds"),
         (PROGRAM, "UPDATE t ?42703 => excused", "holds"),
         (READER, "SELECT a FROM t ?42703 => exit 0", "refused t"),
-        // It supports both schemas.
+        // The program supports both schemas: it falls back to the new column.
         (
             READER,
             "SELECT a FROM t ?42703; SELECT b FROM t => exit 0",
@@ -329,7 +336,7 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
             "UPDATE t ?23502 => POST /a 500",
             "broken t,response:status",
         ),
-        // No retry can succeed.
+        // A 409 asks for a retry, but no retry can succeed on the new schema.
         (
             REQUEST,
             "UPDATE t ?23502 => POST /a 409",
@@ -412,8 +419,9 @@ fn a_migration_is_a_process_that_changes_the_schema_in_a_serial_run() {
     }
 }
 
-/// Returns whether a request is rejected by a process that sends `migration`, if it gets the error
-/// `code` while a third process sends `third`. In a serial run, it does as in `serial`.
+/// Returns whether the judge blames a migration for the error `code` that a request gets in a
+/// concurrent run. `migration` is the SQL of the migration, `third` that of a third process, and
+/// `serial` what the request does in the serial run.
 fn is_rejected(serial: &str, migration: &str, code: &str, third: &str) -> bool {
     const ROWS: &str = "t(id,a): 1,x";
     let request = format!("UPDATE t ?{code}");
@@ -465,7 +473,7 @@ fn requests_that_add_to_a_counter() {
         (two, &[ADD, ADD], "holds"),
         (one, &[ADD, ADD], "lost t.n"),
         ("t(id,n): 1,3", &[ADD, ADD], "differs t.n"),
-        // A version guard.
+        // Optimistic locking: the second `UPDATE` checks a version, and matches no row.
         (one, &[ADD, &after("none", "200")], "lost t.n"),
         (one, &[ADD, &after("none", "409")], "holds"),
         (one, &[ADD, &after("none", "400")], "holds"),
@@ -480,7 +488,8 @@ fn requests_that_add_to_a_counter() {
             &[ADD, &after("none", "302")],
             "differs t.n,response:status",
         ),
-        // Only some statuses need no conflict, and a deadlock is none.
+        // 429 and 503 ask for a retry, so they pass by themselves. A 400 passes only after a
+        // conflict, and a deadlock does not count as one.
         (one, &[ADD, "=> POST /add 429"], "holds"),
         (one, &[ADD, "=> POST /add 503"], "holds"),
         (
@@ -499,9 +508,9 @@ fn requests_that_add_to_a_counter() {
             &[ADD, &format!("UPDATE t SET n = 1 ?40P01; {ADD}")],
             "holds",
         ),
-        // It has skipped its write.
+        // The second request reports success without having sent its write.
         (one, &[ADD, "=> POST /add 200"], "differs t.n"),
-        // It has refused, but done the work.
+        // The second request responds with 409, although it has committed its write.
         (two, &[ADD, &after("row", "409")], "answer response:status"),
         (
             "t(id,n): 1,0",
@@ -601,7 +610,7 @@ fn processes_that_add_to_a_counter() {
             ],
             "differs t.n",
         ),
-        // Neither is one that its process takes back.
+        // A write that its own process undoes with another write is not a lost write either.
         (
             one,
             &[ADD, &format!("UPDATE t SET n = 0; {ADD}")],
@@ -669,7 +678,8 @@ fn requests_that_insert_once() {
             &[CREATE, "INSERT INTO t VALUES (1) ?23505 => POST /new 500"],
             "error t,response:status",
         ),
-        // Nothing tells a log from a ledger, so even the record of a refusal is for review.
+        // The judge cannot tell a harmless log from a table that matters, so a rejected request
+        // that only logs its rejection still gets `review`.
         (
             logged,
             &[CREATE, "INSERT INTO log VALUES (1) => POST /new 409"],
@@ -942,7 +952,7 @@ fn a_crashed_process_has_run_fully_or_not_at_all() {
             &[WORK, "!mail; !mail =>"],
             "differs effect:mail",
         ),
-        // The other's answer is still compared.
+        // The exit status of the process that has not crashed is still compared.
         (
             "t(claims,done): 1,1",
             &[&WORK.replace("exit 0", "exit 4"), "=>"],
@@ -1201,7 +1211,8 @@ fn a_row_that_only_keeps_its_key_is_no_lost_deletion() {
     };
     assert_eq!(kind(&program), "differs");
 
-    // A view that cannot create the row has brought it back.
+    // If saving a deleted row gives 404 in a serial run, then the concurrent run has brought a
+    // deleted row back, and the deletion is lost.
     program.perturbed.clear();
     program.serial[2].run = program.run("t(id,name):", &[DELETE, "=> POST /save 404"]);
     assert_eq!(kind(&program), "lost");
