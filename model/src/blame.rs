@@ -19,9 +19,12 @@ use crate::verdict::Violation;
 
 pub use identity::Identity;
 
-/// A check and its act, which were sent in this order, and by one process unless the kind says otherwise.
+/// The two statements that cause a race. The *check* is a read whose result another process has
+/// made stale, such as the `SELECT` of a balance. The *act* is the later statement that relies on
+/// that result, such as the `UPDATE` that withdraws money. The same process sends both, unless
+/// [`kind`](Self::kind) says otherwise.
 ///
-/// Most violations have one. A write skew and a deadlock have one for each process.
+/// Most violations have one such pair. A write skew and a deadlock have one for each process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blame {
     /// How the two statements are related.
@@ -38,46 +41,62 @@ pub struct Blame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BlameKind {
-    /// Another process changed the rows that the check returned, or the number that it wrote.
+    /// The ordinary case: another process has changed the data that the first statement (the check)
+    /// saw, and the second statement (the act) relied on the old result. That result is the rows
+    /// that a query returned, or the number of rows that a write matched.
     StaleRead,
-    /// The check went stale, but the process has stopped short of the write that it guards, and only its
-    /// answer is wrong. The act is that write in the other process, which has passed the same check.
+    /// The first statement (the check) went stale, but its process never sent the write that the
+    /// check guards, so only its response is wrong. The write that is reported as the act is that
+    /// of the other process, which had passed the same check.
     Forestalled,
-    /// The check went stale, but no write has relied on it. The act is a later query that has seen a write
-    /// of the other process, so the two results were never true together.
+    /// The first statement (the check) went stale, but no write relied on it. The second statement
+    /// (the act) is a later query that saw a write of the other process. The process has thus
+    /// combined two results that were never true at the same time.
     Reread,
-    /// No stale check is known. The check is a write, and another process runs between it and the act.
-    /// Either that process writes to the same table, which is the interference, and the act reads both
-    /// writes; or the act is a second write, and that process sees only the first.
+    /// No stale read is known. Instead, the first statement (the check) is a write, and another
+    /// process runs between it and the second statement (the act). There are two forms:
+    ///
+    /// - The other process writes to the same table, and the act is a query that sees both writes.
+    ///   For example, a request increments a counter and then selects it.
+    /// - The act is a second write, and the other process sees only the first. For example, it sees
+    ///   an order without its items.
     Interrupted,
-    /// The process holds the lock of the check while it waits for that of the act.
+    /// The process is part of a deadlock. It holds the lock that its first statement (the check)
+    /// took, while its second statement (the act) waits for another lock.
     Deadlock,
 }
 
-/// A check or an act.
+/// One of the two statements of a [`Blame`], with its location in the source code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlamedStatement {
     /// The index in the schedule of the event that sent it.
     pub event: usize,
-    /// The table concerned, if it is known. For a stale check, that is the one that was changed.
+    /// The table that the statement concerns, if it is known. For a read that went stale, this is
+    /// the table that the other process changed.
     pub table: Option<String>,
-    /// The innermost call of its stack that is not in a shared helper. An act that is a query or an increment
-    /// is placed at its `caller` instead. It is `None` for a step of a script, and if the stack is unknown or
-    /// has no such call.
+    /// The source line at which the statement is reported. That is the innermost frame of its call
+    /// stack that is not in a generic helper, such as a wrapper of `execute`.
+    ///
+    /// If the second statement of the race is a query, or an increment such as `SET n = n + 1`, it
+    /// is correct in itself and is reported at its `caller` instead. The value is `None` for a step
+    /// of an SQL script, and if the call stack is unknown or has no suitable frame.
     pub place: Option<StackFrame>,
-    /// The call that leads to it in the function that both checks and acts, if that is known. A getter
-    /// and a setter can serve several such functions, each of which has a race of its own.
+    /// The line that leads to this statement in the function that leads to both statements of the
+    /// race, if that is known. For example, `withdraw()` calls `get_balance()` and then
+    /// `set_balance()`. Other functions may call the same two helpers, and this field distinguishes
+    /// their races.
     pub caller: Option<StackFrame>,
-    /// One word that tells it from the other statements of the program without a line number or a
-    /// value, such as `spend@3fa2c1`: its function or else its command, and a checksum.
+    /// An identifier for the statement that does not depend on line numbers or on values, such as
+    /// `spend@3fa2c1`. It consists of the name of the function that sends the statement (or the SQL
+    /// command, if the source is unknown) and a checksum.
     pub signature: String,
     /// Its command. For a statement that writes inside `WITH`, this is the command of the first write.
     pub verb: Verb,
 }
 
 impl BlamedStatement {
-    /// Creates one whose place, signature and command are left to
-    /// [`Violation::place_blame`](crate::verdict::Violation::place_blame).
+    /// Creates a statement from the index of its event and its table. The other fields stay empty
+    /// until [`Violation::place_blame`](crate::verdict::Violation::place_blame) fills them in.
     pub fn new(event: usize, table: Option<String>) -> BlamedStatement {
         BlamedStatement {
             event,
@@ -91,24 +110,30 @@ impl BlamedStatement {
 }
 
 impl Blame {
-    /// Returns whether it names the cause of its violation, and not only a place at which a process was
-    /// [interrupted](BlameKind::Interrupted).
+    /// Returns whether the two statements identify the cause of the violation, such as a stale read
+    /// or a deadlock. Otherwise, they only show where a process was
+    /// [interrupted](BlameKind::Interrupted) by another.
     pub fn is_cause(&self) -> bool {
         self.kind != BlameKind::Interrupted
     }
 }
 
 impl Violation {
-    /// Returns whether it has a check and an act that are its [cause](Blame::is_cause).
+    /// Returns whether the statements that [cause](Blame::is_cause) this violation are known, such
+    /// as a stale read and the write that relied on it.
     pub fn has_cause(&self) -> bool {
         self.blame.iter().any(Blame::is_cause)
     }
 
-    /// Returns whether there is no reason to report `other` beside it. Both come from one search.
+    /// Returns whether this violation makes it unnecessary to report `other`, which must come from
+    /// the same search.
     ///
-    /// Each check is a finding of its own, for which the violation with the worst kind stands. One
-    /// without a [cause](Self::has_cause) is superseded by any whose finding [covers](Finding::covers)
-    /// its own, unless that one tells less about the same finding.
+    /// Each stale read (a *check*) is reported once. Of two violations with the same check, the one
+    /// with the more severe kind of finding is kept. A violation without a known
+    /// [cause](Self::has_cause) is superseded by any whose finding [covers](Finding::covers) its
+    /// own. The exception is that, for equal findings, a violation that names no statements never
+    /// supersedes one that does. Violations of a property that the user has stated have no finding,
+    /// and are never superseded.
     pub fn supersedes(&self, other: &Violation) -> bool {
         let (Some(own), Some(theirs)) = (&self.finding, &other.finding) else {
             return false;
@@ -121,7 +146,8 @@ impl Violation {
             _ if self.is_near_miss_of(other) => false,
             _ if other.is_near_miss_of(self) => true,
             (Some(first), Some(second)) => {
-                // Of two symptoms, the one that reaches the checked table shows more of the race.
+                // For the same kind of finding, prefer the violation whose second statement uses
+                // the table that was checked, because it shows more of the race.
                 let rank = |kind, blame: &Blame| (kind, blame.act.table != blame.check.table);
                 (self.has_first_check_of(other) || other.has_first_check_of(self))
                     && rank(own.kind, first) <= rank(theirs.kind, second)
@@ -129,8 +155,12 @@ impl Violation {
         }
     }
 
-    /// Returns whether a process only words its answer differently here, because a later query has caught
-    /// the change that its check missed, while in `other` it misses that change up to its write.
+    /// Returns whether this violation is a milder form of the race in `other`.
+    ///
+    /// In both, the same process reads a table and misses the same kind of change by another
+    /// process. In `other`, it goes on to write on the basis of that stale read. Here it does not,
+    /// for example because a later query sees the change in time, so only the content of its answer
+    /// differs and not its HTTP status.
     fn is_near_miss_of(&self, other: &Violation) -> bool {
         let is_wording = |finding: &Finding| {
             finding.kind == FindingKind::Answer && !finding.subjects.contains(&Subject::Status)
@@ -147,8 +177,12 @@ impl Violation {
                 (Some((false, own)), Some((true, theirs))) if own == theirs)
     }
 
-    /// Returns whether the first check of `other` is among its own. Different processes can share the
-    /// code of a check, so theirs must also have the same act.
+    /// Returns whether the first stale read (check) that `other` blames is also blamed by this
+    /// violation: the same code, reading the same table.
+    ///
+    /// Different processes can share the code of a check, such as a common getter. If the two
+    /// checks come from different processes, the statements that rely on them must therefore be the
+    /// same too.
     fn has_first_check_of(&self, other: &Violation) -> bool {
         let is_same = |ours: &BlamedStatement, theirs: &BlamedStatement| {
             ours.table == theirs.table && self.origin(ours) == other.origin(theirs)
@@ -183,7 +217,8 @@ pub struct Symptom {
     pub text: String,
 }
 
-/// The rows of a table that tell the end of a run from the end of the closest serial run.
+/// The rows of one table in which the end of a concurrent run differs from the end of the most
+/// similar serial run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrongRows {
     /// The name of the table.
@@ -197,6 +232,7 @@ pub struct WrongRows {
     pub concurrent: Vec<Vec<String>>,
     /// The rows concerned at the end of the serial run, in the same form.
     pub serial: Vec<Vec<String>>,
-    /// Whether there are more such rows than these.
+    /// Whether `concurrent` or `serial` has been truncated, because there are too many rows to
+    /// show.
     pub is_cut: bool,
 }

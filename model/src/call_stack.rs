@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The calls in the user's own code that led to an event, innermost first. Frames of libraries and of
-/// the runtime are left out. Empty if the place is unknown.
+/// The calls in the user's own code that led to an event, innermost first. Frames of libraries and
+/// of the runtime are omitted. It is empty if the source location is unknown.
 ///
-/// If the user's code has no such call, the last frame can be the [definition](Mention::Definition) of
-/// a view.
+/// If a framework has sent the statement without any call from the user's code, the last frame can
+/// instead point to the [definition](Mention::Definition) of the view that handles the request.
 pub type CallStack = Vec<StackFrame>;
 
-/// Returns the frames of a stack that are calls in progress.
+/// Returns the frames of a stack that are real calls. It omits a last frame that only points to the
+/// [definition](Mention::Definition) of a view.
 pub fn calls(stack: &[StackFrame]) -> &[StackFrame] {
     match stack {
         [calls @ .., last] if last.mention == Mention::Definition => calls,
@@ -34,26 +35,33 @@ pub struct StackFrame {
     /// this line, such as `django_otp/models.py:320`. Only the innermost frame and the
     /// [definition](Mention::Definition) of a view can have one.
     pub library: Option<String>,
-    /// How much of the statement its function spells out.
+    /// How much of the SQL statement, such as its table and columns, the source of this frame's
+    /// function names.
     #[serde(default)]
     pub mention: Mention,
 }
 
-/// How much of a statement the source of a function spells out, from the least to the most.
+/// How much of an SQL statement the source code of a function names, ordered from the least to the
+/// most.
 ///
-/// A helper that serves many statements, such as a wrapper of `commit()`, cannot name what its callers
-/// choose. So this tells helpers apart by one stack alone, whatever else has run.
+/// This distinguishes the function that is responsible for a statement from generic helpers. A
+/// helper that serves many statements, such as a wrapper of `commit()`, cannot name the tables and
+/// columns that its callers choose. The test needs only one call stack, so its result does not
+/// depend on what else has run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mention {
-    /// The function is not running. The frame is the first line of the view for whose request a
-    /// framework or a package sends the statement, as when it loads the user or saves the session.
+    /// The frame is not a real call. It points to the first line of the view that handles the
+    /// current request, because a framework or a package has sent the statement on its own, for
+    /// example to load the user or to save the session.
     Definition,
-    /// None of its tables.
+    /// The function names none of the statement's tables.
     Nothing,
-    /// A table, but the values that are written are left to a caller.
+    /// The function names a table of the statement, but leaves the details to its caller, such as
+    /// which columns to write.
     Table,
-    /// A table, and a column if the statement writes values. This is assumed if the source is unknown.
+    /// The function names a table of the statement and, if the statement writes values, also a
+    /// column. This is assumed if the source is unavailable.
     #[default]
     Statement,
 }

@@ -6,16 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::schedule::SessionId;
 
-/// What a violation depends on. The default value means that nothing could be derived.
+/// The explanation of a violation: the kind of bug, and the reads, writes, waits and faults that
+/// led to it. The default value means that no explanation could be derived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
     /// The kind of bug, if the facts amount to a known one.
     pub pattern: Option<Pattern>,
     /// Adya's name of the anomaly, such as `G-single`, if the facts form a cycle of transactions.
     pub anomaly: Option<String>,
-    /// The facts, in the order in which to tell them.
+    /// The events that led to the violation, in the order in which a report should present them.
     pub facts: Vec<Fact>,
-    /// Whether the facts explain only the result of a statement, so that other steps can matter too.
+    /// Whether the facts explain only why one statement had its result, and not the whole
+    /// violation. Steps that they do not mention may then be relevant too.
     pub is_partial: bool,
 }
 
@@ -31,7 +33,8 @@ pub enum Pattern {
     WriteSkew,
     /// A process saw some of the changes of another, but not all.
     ReadSkew,
-    /// A process went on with what it had read, which another had changed or was about to change.
+    /// A process acted on data that it had read, but that another process had since changed or was
+    /// about to change.
     CheckThenAct,
     /// The server failed a statement because of a conflict with a concurrent transaction.
     SerializationFailure,
@@ -53,7 +56,8 @@ pub enum Pattern {
     /// The clock passed a deadline that one process had stored, and another took over the row, or
     /// the same process claimed it again.
     ExpiredLease,
-    /// A process stopped after an effect that lasts, and before its end.
+    /// A process stopped partway through its work, after it had already done something permanent,
+    /// such as a commit or sending a mail.
     CrashBetweenEffects,
     /// A statement took effect, but its client saw an error or had stopped waiting.
     LostReply,
@@ -120,20 +124,24 @@ pub enum Fact {
     Missed {
         /// The step that read.
         read: usize,
-        /// The first few earlier queries of its session that missed the change too. Only the program
-        /// knows which of the results it used.
+        /// The steps of the first few earlier queries in the same session that also missed the
+        /// change. They are listed because Rowlock cannot see which of the results the program has
+        /// used.
         earlier_reads: Vec<usize>,
         /// The change, which another process made.
         change: Change,
     },
-    /// The statement of step `read` came before a change that another process makes after the end of the
-    /// run. If it waits for that change, its result differs and there is no violation.
+    /// The statement of step `read` read data that another process was about to change. That change
+    /// comes only after the last step of the counterexample. If the read is delayed until after the
+    /// change, it has another result and the violation disappears.
     Preceded {
         /// The step that read.
         read: usize,
         /// The step in which the other process had read the same row, if it had.
         other_read: Option<usize>,
-        /// The change. Its step is the last one of that process on which the violation depends.
+        /// The change that the other process is about to make. The write itself is not part of the
+        /// run, so its `step` is instead the last step of that process on which the violation
+        /// depends.
         change: Change,
     },
     /// The statement of step `read` saw a change.
@@ -149,12 +157,13 @@ pub enum Fact {
         earlier: usize,
         /// The later change.
         change: Change,
-        /// The columns that the earlier step changed and the later one set regardless of that.
+        /// The columns whose update was lost: the earlier step changed them, and the later step
+        /// overwrote them without taking that change into account.
         lost: Vec<String>,
     },
     /// The statement of this step failed.
     Failed(usize),
-    /// These changes made the rows that the property looked at.
+    /// These writes produced the rows that the violated property examined.
     Wrote(Vec<Change>),
     /// A session waits for another one.
     Waits {
@@ -166,8 +175,9 @@ pub enum Fact {
         step: usize,
         /// The session for which it waits.
         blocker: SessionId,
-        /// The step in which that session took the lock that is in the way, and the index of the lock in
-        /// the state. `None` if that is unknown, or if the session is only ahead in the queue.
+        /// The step in which `blocker` took the conflicting lock, and the index of that lock among
+        /// the locks of the state. It is `None` if that is unknown, or if `blocker` holds no such
+        /// lock and is only ahead in the queue for it.
         held: Option<(usize, usize)>,
     },
     /// The clock passed a deadline, which let another process take a row, or its holder claim it again.
@@ -183,7 +193,8 @@ pub enum Fact {
     Fault(usize),
     /// The server executed the statement of this step, but its client had stopped waiting for it.
     Discarded(usize),
-    /// Why a read missed an earlier change.
+    /// A read missed a change that had already been made, because the change was uncommitted or was
+    /// committed after the read's snapshot was taken.
     Invisible {
         /// The step that read.
         read: usize,
@@ -199,14 +210,15 @@ pub enum Fact {
     },
     /// The update of this step matched a row, changed no value, and reported no affected rows.
     Unchanged(usize),
-    /// A process changed a row that had taken the key of one that it had read.
+    /// A process read a row, that row was deleted, and a new row got the same key. The process then
+    /// changed the new row instead of the one that it had read.
     Reused {
         /// The step that read the old row.
         read: usize,
         /// The deletion of the old row, the insertion of the new one, and the change to that.
         changes: [Change; 3],
     },
-    /// The action of a foreign key made a change.
+    /// The referential action of a foreign key, such as `ON DELETE CASCADE`, changed a row.
     Cascaded {
         /// The change to the referencing row.
         change: Change,
@@ -250,12 +262,13 @@ pub enum Fact {
         lock: usize,
         /// The step that took it.
         taken: usize,
-        /// What became of it.
+        /// What later happened to the lock.
         fate: LockFate,
     },
 }
 
-/// Why the upgrade of a [`Fact::NotUpgraded`] failed.
+/// Why SQLite did not let a connection upgrade its read lock to the write lock. See
+/// [`Fact::NotUpgraded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradeObstacle {
     /// Another connection held the write lock, which it had taken in this step (`SQLITE_BUSY`).
@@ -275,9 +288,10 @@ pub enum LockFate {
     Retaken(usize),
     /// Another session asked for it in this step, and did not get it.
     Refused(usize),
-    /// The server released it.
+    /// The server released the lock although its holder had not asked for that, for example because
+    /// the holder's session was terminated.
     Lost {
-        /// The step in which it did.
+        /// The step in which the server released the lock.
         step: usize,
         /// The step in which another session took the lock, if one did.
         next: Option<usize>,
@@ -289,7 +303,7 @@ pub enum LockFate {
 pub struct Change {
     /// The step that wrote.
     pub step: usize,
-    /// What it did.
+    /// Whether the row was inserted, updated or deleted.
     pub kind: ChangeKind,
     /// The name of the table.
     pub table: String,

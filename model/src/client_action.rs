@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::schedule::{Statement, StatementKind};
 use crate::{Column, QueryResult, Row, Value};
 
-/// An action of a client that needs a scheduler or the client library, but no SQL.
+/// A step of a process that sends no SQL, such as waiting for a notification or calling an HTTP
+/// service. It still appears in schedules, because its order relative to other steps can matter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ClientAction {
     /// Takes the oldest notification that PostgreSQL has delivered to a session, and blocks until
@@ -24,21 +25,24 @@ pub enum ClientAction {
     Signal(Arc<str>),
     /// Consumes one occurrence of the named signal, and blocks until there is one.
     WaitForSignal(Arc<str>),
-    /// Reports an event with this text, as an external program.
+    /// An external program reports an event with this text.
     Report(Arc<str>),
-    /// Takes this option of a nondeterministic choice.
+    /// A process that can choose among several alternatives takes the one with this name.
     Choose(Arc<str>),
-    /// Receives the HTTP request with this title, as a server.
+    /// An HTTP server receives the request with this title, such as `POST /orders`.
     Receive(Arc<str>),
-    /// Sends the HTTP request with this description to a service, as an external program.
+    /// An external program sends the HTTP request with this description to another service.
     Call(Arc<str>),
-    /// Begins to add the job with this number, in the live mode.
+    /// Rowlock begins to enqueue the job with this number. This occurs only in the [live
+    /// mode](crate::live), which checks workers that never exit.
     Enqueue(u32),
-    /// Has the network hold back the next reply to an external program, in the live mode.
+    /// Rowlock delays the database's next reply to an external program, to simulate a slow network.
+    /// This occurs only in the [live mode](crate::live).
     HoldReply,
-    /// Delivers a reply that was held back.
+    /// Rowlock delivers the reply that [`HoldReply`](Self::HoldReply) has delayed.
     DeliverReply,
-    /// Uses its SQLite file as described, as an external program. An example is `read the database`.
+    /// An external program accesses its SQLite file. The text describes how, such as
+    /// `read the database`.
     UseFile(Arc<str>),
 }
 

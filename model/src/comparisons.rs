@@ -1,24 +1,29 @@
-//! Records the comparisons that SQL statements and scripts evaluate.
+//! Records the comparisons that SQL statements and scripts evaluate, so that the model checker can
+//! find the times at which their behavior changes.
 //!
-//! The explorer runs the same code at different times, and stops the clock where a comparison
-//! changes its outcome. The results of the code would not be enough: a condition that is true only
-//! from 30 to 35 seconds gives the same result before and after, but for different reasons.
+//! The model checker runs the same code at different simulated times, and advances the clock to
+//! where a comparison changes its outcome, such as the expiry of a lease. Looking only at the
+//! code's final result would not be enough. A condition that is true only from second 30 to second
+//! 35 is false both before and after that span, so the span would be missed. Its individual
+//! comparisons do differ.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// The digests of a sequence of comparisons.
+/// Two hashes that summarize all the comparisons, such as `expires < now()`, that some code has
+/// evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Comparisons {
-    /// The digest of their outcomes.
+    /// A hash of the results of the comparisons, in order.
     pub outcomes: u64,
-    /// The digest of their operands.
+    /// A hash of the values that were compared, in order.
     pub operands: u64,
 }
 
 thread_local! {
-    /// Thread-local because values are compared far below the caller that asks.
+    /// Whether [`track`] is running on this thread. The state is thread-local because values are
+    /// compared deep inside the evaluation of SQL, far from the caller that wants the record.
     static IS_RECORDING: Cell<bool> = const { Cell::new(false) };
     static DIGESTS: RefCell<[DefaultHasher; 2]> = RefCell::default();
 }
@@ -37,10 +42,12 @@ pub fn record(outcome: impl Hash, operands: impl Hash) {
     }
 }
 
-/// Records the evaluation of an operator, given its `result` for each order of its operands.
+/// Records the evaluation of a comparison operator, if the caller runs inside [`track`]. `order` is
+/// how the operands compare, and `result` maps an ordering to the operator's result.
 ///
-/// A test for equality is recorded with the order, so that it differs before and after the moment at
-/// which its operands meet.
+/// For `=` and `<>`, the ordering is recorded instead of the result. For example,
+/// `now() = deadline` is false both before and after the deadline, and only the ordering shows that
+/// the deadline has passed in between.
 #[inline(always)]
 pub fn record_operator(result: impl Fn(Ordering) -> bool, order: Ordering, operands: impl Hash) {
     if is_recording() {

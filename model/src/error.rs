@@ -133,7 +133,8 @@ impl fmt::Display for ErrorClass {
     }
 }
 
-/// The DETAIL of a syntax error for which [`DbError::is_parser_failure`] holds.
+/// The `DETAIL` text that marks a syntax error as coming from a simulator's parser, which may
+/// reject valid SQL. See [`DbError::is_parser_failure`].
 const PARSER_FAILURE: &str = "the SQL is invalid or unsupported";
 
 /// An error as reported by the server, with its portable [`ErrorClass`].
@@ -228,7 +229,8 @@ impl DbError {
     /// statement can get from a race: those that depend on the data (a division by zero, a subquery
     /// with several rows), on the transaction state, or on an object that already exists.
     pub fn is_invalid_sql(&self) -> bool {
-        /// The states in which SQLite rejects a correct statement with SQLITE_ERROR.
+        /// Fragments of the messages with which SQLite rejects a correct statement because of the
+        /// current data, schema or transaction state. All have the generic code `SQLITE_ERROR`.
         const SQLITE_STATES: [&str; 7] = [
             "transaction",
             "no such savepoint",
@@ -243,8 +245,10 @@ impl DbError {
             return false;
         }
         match &*self.code {
-            // SQLite: SQLITE_ERROR, and the misuse of parameters. Other messages that mention a
-            // state may quote it from the statement.
+            // SQLite reports most errors as SQLITE_ERROR (1), so the message decides. Test for
+            // clear mistakes first, because their messages quote the statement, which may itself
+            // contain a word such as "transaction". The codes 21 and 25 mean that parameters were
+            // misused.
             "1" => {
                 ["syntax error", "no such table", "no such column"]
                     .iter()
@@ -296,15 +300,17 @@ impl DbError {
         self.with_detail(PARSER_FAILURE)
     }
 
-    /// Returns whether a simulator could not parse the statement and cannot tell whether the server
-    /// would. The code and message are those that the server gives if the statement is invalid. A
-    /// check in which such an error occurs never holds, even if the process handles the error.
+    /// Returns whether a simulator could not parse the statement, and cannot tell whether a real
+    /// server would. The code and the message are those that the server gives for invalid syntax. A
+    /// check in which such an error occurs never gets the verdict `holds`, even if the process
+    /// handles the error.
     pub fn is_parser_failure(&self) -> bool {
         self.detail.as_deref() == Some(PARSER_FAILURE)
     }
 
-    /// Returns the message to show to a user: the server's message, followed by a remark if
-    /// [`is_parser_failure`](Self::is_parser_failure) holds.
+    /// Returns the message to show to a user. That is the server's message, followed by a remark
+    /// that the SQL may merely be unsupported if [`is_parser_failure`](Self::is_parser_failure) is
+    /// true.
     pub fn full_message(&self) -> Cow<'_, str> {
         if self.is_parser_failure() {
             format!("{} ({PARSER_FAILURE})", self.message).into()

@@ -1,7 +1,8 @@
-//! What the built-in checks have found in a run, without the values and the lines of that run.
+//! The problems that the built-in checks find, described without the concrete values and source
+//! lines of a particular run.
 //!
-//! Two runs with an equal [`Finding`] are reported once, and a baseline accepts findings.
-//! `docs/reference/results.md` states the rules for users.
+//! Two runs with an equal [`Finding`] are reported once, and a baseline file lists the findings
+//! that a project has accepted. `docs/reference/results.md` states the rules for users.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,9 +15,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FindingKind {
-    /// There are more rows, effects or successes than in any serial run.
+    /// Work was done twice: there are more rows, effects or successful requests than in any run in
+    /// which the requests run one after another. For example, two requests both redeem the same
+    /// coupon.
     Twice,
-    /// A request or a process has reported success, but a column ends as if it had not run.
+    /// An update was lost: a request or a process has reported success, but a column ends as if it
+    /// had not run.
     Lost,
     /// An error was not handled, and the rows are wrong, or the work of a process is missing.
     Failed,
@@ -30,13 +34,18 @@ pub enum FindingKind {
     /// A request or a process that works on the old schema reports a failure after a migration, or
     /// ignores the error of a statement.
     Refused,
-    /// A value that cannot be compared was replaced by a process that had read an older one.
+    /// A process has read a value, and has overwritten it after another process had changed it. The
+    /// value differs from run to run, like a random token, so the final rows cannot show whether an
+    /// update was lost.
     Overwrite,
-    /// The rows or the effects are those of no serial run, for another reason.
+    /// The rows or the effects match no run in which the requests run one after another, and none
+    /// of the more specific kinds applies.
     Differs,
     /// The rows and the effects are those of a serial run, but a response or an output is not.
     Answer,
-    /// An error was not handled, but the rows are those of a serial run, which may lack a failed request.
+    /// An error was not handled, but the rows are right. They match a run in which the requests run
+    /// one after another, possibly without the request that failed. For example, the second of two
+    /// sign-ups with one address gets status 500 instead of 400.
     Error,
 }
 
@@ -92,7 +101,8 @@ impl FindingKind {
         self.traits().2
     }
 
-    /// Returns whether the new schema of a migration causes it, so that it needs no concurrency.
+    /// Returns whether this kind of finding means that a migration and the running code are
+    /// incompatible, so that the failure occurs even without concurrency.
     pub const fn is_due_to_new_schema(self) -> bool {
         matches!(self, FindingKind::Broken | FindingKind::Refused)
     }
@@ -118,9 +128,11 @@ impl FromStr for FindingKind {
     }
 }
 
-/// A part of an outcome that differs from the serial runs.
+/// A part of a run's result that differs from the serial runs, such as a table, a column or the
+/// status of a response.
 ///
-/// It is displayed as one word without a comma or a `#`, as a baseline lists it.
+/// Its `Display` form is the one in baseline files. It is a single word, in which whitespace, `,`,
+/// `#` and `%` are percent-encoded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
@@ -128,7 +140,8 @@ pub enum Subject {
     Table(Arc<str>),
     /// A table and its column, such as `outbox.attempts`.
     Column(Arc<str>, Arc<str>),
-    /// An event by its first word, or a call by its method and path, such as `effect:POST/charges`.
+    /// An effect outside the database. An event is identified by its first word, and an HTTP call
+    /// by its method and path, as in `effect:POST/charges`.
     Effect(Arc<str>),
     /// The status of a response: `response:status`.
     Status,
@@ -176,12 +189,14 @@ impl fmt::Display for Subject {
     }
 }
 
-/// The features that tell a violation of a built-in check from the others of the same processes.
+/// A problem that a built-in check has found, reduced to what distinguishes it from other problems
+/// of the same processes. An example is a lost update (the kind) of `account.balance` (the
+/// subject).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Finding {
-    /// What has happened.
+    /// The kind of problem, such as work that was done twice.
     pub kind: FindingKind,
-    /// What it has happened to.
+    /// The tables, columns, effects and parts of responses that the problem affects.
     pub subjects: BTreeSet<Subject>,
 }
 
@@ -194,13 +209,14 @@ impl Finding {
         }
     }
 
-    /// Returns whether it is of the same kind as `other`, and has all its subjects. Whoever has seen
-    /// this finding then learns nothing from `other`.
+    /// Returns whether this finding has the same kind as `other`, and includes all subjects of
+    /// `other`. Reporting `other` as well would then add no information.
     pub fn covers(&self, other: &Finding) -> bool {
         self.kind == other.kind && self.subjects.is_superset(&other.subjects)
     }
 
-    /// Returns whether it has a subject, or the whole table if that is a column.
+    /// Returns whether `subject` is among this finding's subjects. A column also counts if the
+    /// finding lists its whole table.
     pub fn includes(&self, subject: &Subject) -> bool {
         let table = subject.table().cloned().map(Subject::Table);
         self.subjects.contains(subject) || table.is_some_and(|t| self.subjects.contains(&t))

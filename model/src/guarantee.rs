@@ -36,8 +36,9 @@ pub enum Guarantee {
     CanFinish,
     /// No process is prevented from committing forever while others keep committing.
     NoStarvation,
-    /// Every run ends with rows, effects and answers that the processes also produce when they run one
-    /// after another. It is the only check whose verdict can be `review`.
+    /// Every run ends with rows, external effects, responses and exit statuses that the processes
+    /// also produce when they run one after another. It is the only check whose verdict can be
+    /// `review`, which asks the user to decide whether a difference matters.
     NoRace,
 }
 
@@ -59,8 +60,9 @@ impl Guarantee {
         Guarantee::NoRace,
     ];
 
-    /// The guarantees that apply if the user states no property. A deadlock is not among them: if it is
-    /// retried, nothing is lost, and otherwise `no race` sees the failure.
+    /// The built-in checks that apply if the user states no property. `no deadlock` is not among
+    /// them. A deadlock does no harm if the program retries, and otherwise `no race` reports the
+    /// resulting failure.
     pub const DEFAULT: [Guarantee; 2] = [Guarantee::NoLeak, Guarantee::NoRace];
 
     /// The guarantees that rule out Adya's anomalies.

@@ -88,10 +88,12 @@ impl fmt::Debug for Response {
 }
 
 impl Response {
-    /// The name of the step that stands for a response in the event of a property.
+    /// The step name by which a property in a scenario refers to HTTP responses. Each response is
+    /// presented to the property as the result of a step with this name.
     pub const STEP: &str = "response";
 
-    /// The columns of that step.
+    /// The columns of the row with which a response is presented to a property: the title of its
+    /// request, and its status.
     pub const COLUMNS: [&str; 2] = ["request", "status"];
 
     /// Returns the outcome of a request that has got no response, for this reason.

@@ -14,7 +14,7 @@ use crate::{DbError, Dialect, ErrorClass};
 pub enum IncompleteReason {
     /// A limit, an interrupt or an error stopped the search, as described.
     Stopped(String),
-    /// The search ended for `cause` at this stage.
+    /// The search ended early for the reason `cause`, and `stage` says how far it had come.
     At {
         /// What ended the search.
         cause: Box<IncompleteReason>,
@@ -24,14 +24,16 @@ pub enum IncompleteReason {
     /// Some runs of an external program could not be followed to their end, or the program never
     /// did its work, as described.
     Program(String),
-    /// The program with this name does not exit, so its runs cannot be exhausted. The live mode
-    /// checks such programs.
+    /// The program with this name keeps polling for work instead of exiting, so an exhaustive
+    /// search would never end. The [live mode](crate::live) checks such programs with random
+    /// schedules instead.
     KeepsPolling(String),
-    /// All episodes of the live mode ran, and none violated a property.
+    /// The [live mode](crate::live) ran all its episodes (random batches of jobs and faults), and
+    /// none violated a property. That is only a sample of the possible runs.
     Episodes {
         /// The number of episodes.
         count: u64,
-        /// Their seed.
+        /// The random seed from which the episodes were generated.
         seed: u64,
     },
     /// The guarantee `can finish` was neither proved nor refuted.
@@ -44,25 +46,29 @@ pub enum IncompleteReason {
     Sampled {
         /// The number of executions.
         executions: u64,
-        /// A description of the states that they visited, if those were counted.
+        /// A description of how many distinct states the executions visited, if those were counted.
         coverage: Option<String>,
     },
-    /// The search found no violation, but this system cannot supervise programs, so they had real
-    /// clocks. The check has required a supervisor.
+    /// The search found no violation, but Rowlock could not control the clocks of the programs on
+    /// this system, so their timeouts and sleeps were not explored. This reason is used only if the
+    /// user has required that control, as with `--require-supervisor`.
     NoSupervisor,
 }
 
-/// The part of an exploration in which its search ended.
+/// How far an exploration had come when it ended early. An exploration consists of several
+/// searches, with increasing bounds or with different query plans.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SearchStage {
-    /// The pass after the one that allowed this many preemptions and found no violation.
+    /// A search that allowed this many preemptions (interruptions in the middle of a statement) had
+    /// finished without a violation. The next one, which allowed more, did not finish.
     AfterPreemptions(u32),
-    /// The search of programs after the one that allowed this many delays and found no violation.
+    /// A search that allowed this many [delays](crate::verdict::Bounds::delays) of programs had
+    /// finished without a violation. The next one, which allowed more, did not finish.
     AfterDelays(u32),
-    /// The search with this alternative plan.
+    /// The search with this alternative query plan did not finish.
     Plan(PlanChoice),
-    /// After this many runs on a real server.
+    /// The search on a real server ended after this many runs.
     AfterRuns(u64),
 }
 
@@ -150,7 +156,8 @@ impl SearchStage {
     }
 }
 
-/// Why a search without a violation shows nothing about the code under test.
+/// The reason for the verdict `vacuous`, which means that a search found no violation but did not
+/// really test the code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VacuousReason {
@@ -167,12 +174,14 @@ pub enum VacuousReason {
     NotExercised(String),
     /// Some runs wait for a timer of the server, and the bounds allow no clock advance.
     FrozenClock,
-    /// The processes do not end when they run one after another, so `no race` has nothing to compare
-    /// with. Holds the name of one that does not.
+    /// The process with this name does not exit when the processes run one after another. The
+    /// built-in check `no race` therefore has no correct outcome with which to compare concurrent
+    /// runs.
     NoSerialEnd(String),
     /// The processes sent writes, and none of them ever matched a row.
     NoRowWritten,
-    /// The search would hold, but the property with this name counts an event that occurred in no run.
+    /// No violation was found, but the property with this name restricts an event that occurred in
+    /// no run, so that property was never exercised.
     NoEvent(String),
 }
 
@@ -212,27 +221,35 @@ pub fn is_rejection(error: &DbError) -> bool {
     matches!(error.class, Unique | Constraint | Invalid | Other)
 }
 
-/// A step of a script that has succeeded in no run, and whose errors the script does not ignore.
+/// A step of a scenario's SQL script that has failed in every run that executed it, and that is not
+/// declared to continue after an error.
 #[derive(Clone, Debug)]
 pub struct RejectedStep<'a> {
-    /// The words that name it in a sentence.
+    /// How a message refers to the step, such as `the statement at migrate.sql:3`, or its name in
+    /// backticks.
     pub title: String,
     /// The name of its process.
     pub process: &'a str,
     /// The source text of the condition under which it runs.
     pub condition: Option<&'a str>,
-    /// Whether it is from a file of SQL, all of which is meant to run.
+    /// Whether the step is a statement from an SQL file, such as a migration. Every statement of
+    /// such a file is expected to succeed in some run.
     pub is_from_file: bool,
     /// Its SQL.
     pub sql: &'a str,
-    /// Its first [rejection](is_rejection).
+    /// The step's first error that is [due to the statement or the data](is_rejection), and not to
+    /// timing.
     pub error: &'a DbError,
 }
 
 impl RejectedStep<'_> {
-    /// Returns the text of a [`VacuousReason::NotExercised`] if the step keeps later ones from running,
-    /// is from a file, or changes the schema. `unreached` has the condition of each later step with SQL that
-    /// never ran.
+    /// Returns the text for a [`VacuousReason::NotExercised`] if this step's constant failure means
+    /// that the search has not tested what was intended. That is the case if the step prevents
+    /// later steps from running, comes from an SQL file, or changes the schema.
+    ///
+    /// `unreached` has one element for each later SQL step that never ran, which is the condition
+    /// under which that step runs, if it has one. If this step has a condition, only a later step
+    /// with the same condition counts as prevented.
     pub fn dead_end<'c>(
         &self,
         mut unreached: impl Iterator<Item = Option<&'c str>>,

@@ -23,26 +23,31 @@ pub struct Trace {
     /// The cycle of dependencies that makes the run an anomaly, or empty if there is none. Each
     /// edge ends at the transaction where the next one starts.
     pub cycle: Vec<Dependency>,
-    /// The ascending indexes of the steps that start a statement, and in which it uses no user
-    /// table, sequence or lock. Such a statement reads only settings, catalogs and the like. Empty
-    /// for the replay of a schedule on a harness.
+    /// The indexes of the steps that start a statement which uses no user table, sequence or lock
+    /// in that step, in ascending order. Such a statement reads only settings, catalogs and the
+    /// like. The list is empty if the trace comes from replaying a given schedule instead of from a
+    /// search.
     pub local_steps: Vec<usize>,
-    /// The ascending indexes of the steps whose statements neither write a table that another session
-    /// uses, nor use one that it writes. Only a search on a real server lists them.
+    /// The indexes of the steps that cannot conflict with another session, in ascending order.
+    /// Their statements write no table that another session uses, and use no table that another
+    /// session writes. Only a search on a real server fills this in.
     pub independent_steps: Vec<usize>,
-    /// Why the run violates its property. Empty for the replay of a schedule on a harness.
+    /// Why the run violates its property. It is empty if the trace comes from replaying a given
+    /// schedule instead of from a search.
     pub cause: Cause,
-    /// The label of each external program, with the number that its recording has for the last step that
-    /// it took. Only a search on a simulator lists them.
+    /// The label of each external program, with the ID of the last step that it took in this run.
+    /// The ID refers to Rowlock's recording of the program's behavior, from which the program's
+    /// part of the run can be retrieved. Only a search on a simulator fills this in.
     #[serde(skip)]
     pub last_recorded_steps: Vec<(String, usize)>,
-    /// Whether the programs [stop when they are idle](crate::scope::Scope::stops_when_idle), as they must
-    /// then also do when the run is repeated.
+    /// Whether the programs were [told to stop when idle](crate::scope::Scope::stops_when_idle). If
+    /// so, a replay of the run must tell them too.
     pub stops_when_idle: bool,
 }
 
 impl Trace {
-    /// Returns the step in which the server took an advisory lock from its holder, if `fact` says that it did.
+    /// Returns the step in which the server released an advisory lock that its holder had not given
+    /// up, if `fact` describes such a loss.
     pub fn advisory_lock_loss(&self, fact: &Fact) -> Option<usize> {
         let &Fact::Held {
             state,
@@ -57,7 +62,8 @@ impl Trace {
         lock.is_advisory().then_some(step)
     }
 
-    /// Looks up the locks of a fact, if it is a [`Fact::Waits`].
+    /// If `fact` is a [`Fact::Waits`], returns it together with the requested and the conflicting
+    /// lock, which are looked up in the trace's states.
     pub fn wait(&self, fact: &Fact) -> Option<ResolvedWait<'_>> {
         let &Fact::Waits {
             state: state_index,
@@ -95,9 +101,9 @@ impl Trace {
 /// A [`Fact::Waits`] with the locks to which it refers.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolvedWait<'a> {
-    /// A state with the wait.
+    /// A state of the server in which the session is waiting.
     pub state: &'a ServerState,
-    /// The index of that state in [`Trace::states`].
+    /// The index of `state` in [`Trace::states`].
     pub state_index: usize,
     /// The session that waits.
     pub waiter: SessionId,
@@ -109,7 +115,8 @@ pub struct ResolvedWait<'a> {
     pub wanted: Option<&'a LockEntry>,
     /// The lock that is in the way, if it is known. The blocker holds it, or has asked for it earlier.
     pub obstacle: Option<&'a LockEntry>,
-    /// The step that took the obstacle, if that is granted.
+    /// The step in which the blocker took the conflicting lock. It is `None` if the blocker is
+    /// itself still waiting for that lock, or if the step is unknown.
     pub taken: Option<usize>,
 }
 
@@ -257,8 +264,8 @@ pub struct IndexState {
     pub records: Vec<(String, bool)>,
     /// The key of each record as a condition in SQL, such as `seat = 5` or `(team, name) = (1, 'a')`.
     pub conditions: Vec<String>,
-    /// The number of the commit that built it. An older [snapshot](OpenTransaction::snapshot) cannot
-    /// use it.
+    /// The sequence number of the commit that built the index. A transaction with an older
+    /// [snapshot](OpenTransaction::snapshot) cannot use the index.
     #[serde(default)]
     pub created: u64,
 }
@@ -294,12 +301,13 @@ pub struct LockEntry {
 }
 
 impl LockEntry {
-    /// Returns whether it is on a key or a name whose meaning is up to the program.
+    /// Returns whether this is an advisory lock, as taken by PostgreSQL's `pg_advisory_lock` or
+    /// MySQL's `GET_LOCK`.
     pub fn is_advisory(&self) -> bool {
         matches!(&*self.kind, "advisory" | "USER LEVEL LOCK")
     }
 
-    /// Returns whether both are of one kind and on one object.
+    /// Returns whether this lock and `other` have the same type and are on the same object.
     pub fn is_on_object_of(&self, other: &LockEntry) -> bool {
         self.kind == other.kind && self.object == other.object
     }

@@ -1,8 +1,10 @@
-//! The terms of the *live mode*, which checks workers that never exit.
+//! Types for the *live mode*, which checks workers that never exit by running random schedules
+//! instead of all of them.
 //!
-//! The workers start once, and handle many jobs under a seeded scheduler with faults. An *episode*
-//! adds a few jobs, injects at most one fault, and lasts until the jobs are done. A *series* is a
-//! sequence of episodes that depends only on the seed and on its own number.
+//! The workers start once, and handle many jobs under a seeded random scheduler that also injects
+//! faults. An *episode* adds a few jobs, injects at most one fault, and lasts until the jobs are
+//! done. A *series* is a sequence of episodes after one start of the workers. It depends only on
+//! the seed and on its own number, so it can be repeated alone.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,17 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::scope::{counted, duration_text};
 
-/// The number of episodes of a check that names none.
+/// The default number of episodes (random batches of jobs and faults) with which a worker that
+/// never exits is checked.
 pub const DEFAULT_EPISODES: u32 = 200;
 
-/// The number of episodes in each series but the last.
+/// The number of episodes (random batches of jobs and faults) in one series, which is the part of a
+/// check between two fresh starts of the workers. The last series may be shorter.
 pub const SERIES_EPISODES: u32 = 20;
 
-/// The text that stands for the number of a job, counted from 1.
+/// The placeholder in the user's statement or command for adding a job. It is replaced by the
+/// number of the job, counted from 1.
 pub const JOB_PLACEHOLDER: &str = "{n}";
 
-/// The name of the process that adds the jobs, and of the event that monitors get for each. The
-/// value of the event is the number of the job, as text.
+/// The name of the process that adds the jobs. It is also the name of the event that monitors
+/// receive for each new job, whose value is the number of the job as text.
 pub const ENQUEUE: &str = "enqueue";
 
 /// The parameters of a check in the live mode.
@@ -29,11 +34,12 @@ pub const ENQUEUE: &str = "enqueue";
 pub struct LiveScope {
     /// The seed of all random decisions.
     pub seed: u64,
-    /// The number of the series, counted from 1, if the verdict is that of a single one.
+    /// The number of the only series that was run, counted from 1, or `None` if the verdict covers
+    /// all of them. A series is a sequence of episodes after one start of the workers.
     pub series: Option<u32>,
 }
 
-/// The jobs, events and faults of some episodes.
+/// Statistics on the jobs, events and injected faults of a check in the [live mode](crate::live).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCounts {
     /// The number of episodes that have ended, or have violated a property.
@@ -42,10 +48,13 @@ pub struct LiveCounts {
     pub jobs: u64,
     /// The number of events and calls to services that show work on a job.
     pub events: u64,
-    /// The names of the properties that have counted an event, or whose query reads a table into which a
-    /// worker has committed an insert.
+    /// The names of the properties that were exercised. A property is exercised once an event that
+    /// it counts has occurred, or a worker has committed an insert into a table that its query
+    /// reads.
     pub counted: BTreeSet<String>,
-    /// The number of episodes in which the conditions for the end were first unmet and then met.
+    /// The number of episodes in which the conditions that must be true at the end, such as "no job
+    /// is pending", were false at first and became true later. This shows that the workers have
+    /// really done work.
     pub completions: u64,
     /// The number of statements that changed rows while another instance had a statement under way.
     pub overlaps: u64,
@@ -59,9 +68,10 @@ pub struct LiveCounts {
     pub drops: FaultCount,
     /// The length of the longest pause or slow reply, in milliseconds.
     pub longest_pause_ms: u64,
-    /// A digest of each distinct statement or event at which a fault could fall.
+    /// A hash of each distinct statement or event at which a fault could have been injected.
     pub places: BTreeSet<u64>,
-    /// Those at which one did.
+    /// The elements of `places` (the possible injection points) at which a fault was actually
+    /// injected.
     pub places_hit: BTreeSet<u64>,
     /// The names of the `sometimes` properties that have occurred.
     pub occurred: BTreeSet<String>,
@@ -70,9 +80,11 @@ pub struct LiveCounts {
 /// The number of faults of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultCount {
-    /// All of them.
+    /// The total number of injected faults of this kind.
     pub all: u64,
-    /// Those at an event, or at a statement that changed rows or followed one in its transaction.
+    /// The number of those faults that were injected while a worker was handling a job. That means
+    /// at an event, at a statement that changed rows, or at a later statement of the same
+    /// transaction.
     pub during_work: u64,
 }
 

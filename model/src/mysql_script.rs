@@ -123,7 +123,8 @@ impl Translation {
             if end < start {
                 continue;
             }
-            // A body may contain semicolons in places where `sql_text` does not expect them.
+            // The body of a stored program may contain semicolons at which `sql_text` would split
+            // it. Join everything up to the custom delimiter into one statement.
             let whole = within(start..end).reduce(|first, last| first.start..last.end);
             start = (end + delimiter.len()).min(part.end);
             self.blank(end..start);

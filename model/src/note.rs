@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 /// A remark on a verdict, in one sentence.
 ///
-/// A setting is spelled differently in a scenario file and on the command line, so a note holds the
-/// settings that it refers to apart from its text. `Display` uses the spelling of a scenario file.
+/// A note may mention a setting, which is spelled differently in a scenario file and on the command
+/// line. The settings are therefore stored separately from the text, and are filled in by
+/// [`render`](Self::render). `Display` uses the spelling of a scenario file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
     /// What the note is about.
@@ -24,7 +25,7 @@ pub struct Note {
 pub enum NoteKind {
     /// Part of the code under test never ran, or did not do what it seems meant to do.
     Coverage,
-    /// The search assumed something or left something out.
+    /// The search made an assumption, or skipped some possible runs.
     Assumption,
     /// How the verdict came about, or what to do about it.
     Hint,
@@ -50,7 +51,7 @@ pub enum Setting {
     AllowService,
     /// Recommends declaring that a service does not affect the result.
     IgnoreService,
-    /// Gives an example of a property for workers that never exit.
+    /// Gives an example of a property that the user could state for workers that never exit.
     WorkerProperty,
     /// Recommends a statement that adds a job for workers that never exit.
     Enqueue,

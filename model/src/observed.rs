@@ -1,7 +1,9 @@
-//! The reads and writes of a run on a real server, as far as they are certain.
+//! The reads and writes of a run on a real server, as far as they could be determined with
+//! certainty.
 //!
-//! The [cause](crate::cause) of a violation is derived from them as from the trace of a simulator. A
-//! version of a row is identified by its allocation, and a table by its index in [`Observed::tables`].
+//! The [cause](crate::cause) of a violation is derived from them in the same way as from the trace
+//! of a simulator. Two [`Row`] values are the same version of a row only if they share one `Arc`
+//! allocation. A table is identified by its index in [`Observed::tables`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +17,11 @@ use crate::{Dialect, Row};
 pub struct Observed {
     /// The product of the server.
     pub dialect: Dialect,
-    /// The label of a process that has ended with an unhandled error, if the judge has found one.
+    /// The label of a process that has ended with an unhandled error, such as `worker-1`, if the
+    /// comparison with the serial runs has found one.
     pub failed: Option<String>,
-    /// The start of the window of the violation, if other orders have shown it.
+    /// The first step after which pausing the process causes this violation, if runs with other
+    /// pauses have determined it.
     pub window_start: Option<WindowStart>,
     /// The data or events that the property has checked.
     pub property_input: ObservedInput,
@@ -25,7 +29,8 @@ pub struct Observed {
     pub tables: Vec<TableState>,
     /// The accesses, each with its step, in the order in which a step makes them.
     pub accesses: Vec<(usize, Access)>,
-    /// The writes of the statement of each step, if it runs alone after the setup.
+    /// For each step, the rows that its statement changes when it is executed alone on the initial
+    /// data. The key is the index of the step.
     pub alone: BTreeMap<usize, Vec<RowChange>>,
 }
 
@@ -33,12 +38,15 @@ pub struct Observed {
 /// to a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WindowStart {
-    /// The violation occurs if its process pauses just after this step, but not just before it.
+    /// The step that opens the window, typically a read. The violation occurs if the process is
+    /// paused just after this step while the others run, but not if it is paused just before it.
     pub step: usize,
-    /// The earlier steps of the process whose windows are still open, in ascending order.
+    /// The earlier steps of the same process that open the windows of other races, if a pause at
+    /// `step` still causes those races too. They are in ascending order.
     pub enclosing: Vec<usize>,
-    /// The [statements](statements_of) that the process sends if it pauses just before the step, so that
-    /// the result of that step is fresh. It is `None` if that order has not been run.
+    /// The [statements](statements_of) that the process sends if it is instead paused just before
+    /// `step`, so that the result of that step is up to date. Comparing with them shows which
+    /// writes are due to the stale result. It is `None` if that order has not been run.
     pub if_fresh: Option<Vec<Arc<str>>>,
 }
 
@@ -52,11 +60,14 @@ pub fn statements_of(events: &[Event], label: &str) -> Vec<Arc<str>> {
 /// The data or events that a violated property has checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ObservedInput {
-    /// The committed rows of the tables with these names. There are none if only an answer is wrong.
+    /// The committed rows of the tables with these names. The list is empty if only a response or
+    /// an output is wrong.
     Tables(Vec<Arc<str>>),
-    /// These steps, each of which led to an event or was the victim of a deadlock.
+    /// The steps with these indexes. Each has caused an event that the property counts, or was the
+    /// victim of a deadlock.
     Steps(Vec<usize>),
-    /// The failure of [`Observed::failed`], or else of the process that took the last step.
+    /// The failure of a process. That is the process [`Observed::failed`] or, if none is named, the
+    /// one that took the last step.
     Failure,
     /// The waits that remain at the end of the run.
     Waits,
@@ -70,17 +81,17 @@ pub enum ObservedInput {
 pub enum Access {
     /// The result of a query depends on some rows.
     Read {
-        /// The table of those rows.
+        /// The index of the rows' table in [`Observed::tables`].
         table: u32,
-        /// All versions that they have during the run.
+        /// All versions that the rows on which the query depends have during the run.
         versions: Vec<Row>,
         /// The number of the last commit that the query saw.
         commit: u64,
     },
     /// A row is written.
     Write(RowChange),
-    /// The transaction commits, with a number from 1 on if it has written. Commits whose order is
-    /// unknown have the same one.
+    /// The transaction commits. If it has written, the value is its position in the order of
+    /// commits, counted from 1. Commits whose relative order is unknown have the same number.
     Commit(Option<u64>),
     /// The transaction is rolled back.
     Rollback,
@@ -89,7 +100,7 @@ pub enum Access {
 /// A write to one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowChange {
-    /// The table.
+    /// The index of the row's table in [`Observed::tables`].
     pub table: u32,
     /// The previous version, or `None` for an insert.
     pub old: Option<Row>,

@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::verdict::Violation;
 
-/// A decision of the server that differs from its default and applies to a whole run.
+/// A non-default decision of the database server, such as another query plan, that stays in effect
+/// for a whole run. Each is explored in a separate search.
 ///
-/// Like a plan, the timing of InnoDB's purge decides which records are locked and is explored in a
-/// search of its own.
+/// The timing of InnoDB's purge of deleted records is treated in the same way, because, like a
+/// plan, it determines which records are locked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlanChoice {
@@ -57,8 +58,9 @@ impl PlanChoice {
         }
     }
 
-    /// Returns the text of the statement, unless this concerns the purge. Choices with equal results
-    /// exclude each other.
+    /// Returns the text of the statement that this choice applies to, or `None` if it concerns
+    /// InnoDB's purge. Two choices for which this returns the same value are alternatives, and
+    /// cannot be used in the same run.
     pub fn sql(&self) -> Option<&str> {
         match self {
             PlanChoice::Cached(sql) => Some(sql),
@@ -85,8 +87,10 @@ impl PlanChoice {
         }
     }
 
-    /// Returns whether this concerns the purge. A purge can be late at any table size, so a
-    /// violation that needs it is never a mere warning.
+    /// Returns whether this choice delays InnoDB's purge of deleted records. A violation that needs
+    /// another query plan is only a warning by default, since the server may choose that plan only
+    /// for other table sizes. A purge can be late at any size, so a violation that needs it always
+    /// counts.
     pub fn is_delayed_purge(&self) -> bool {
         matches!(self, PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait)
     }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::table_lock::TableLockMode;
 
-/// The action before which a statement is preempted.
+/// The kind of action before which a running statement can be preempted, that is, paused so that
+/// other sessions can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PointKind {
     /// The first read under a snapshot that was just taken.
@@ -35,11 +36,13 @@ pub enum PointKind {
     /// Locking a table, or upgrading its lock, after the same step has taken another table lock. The
     /// waits of a concurrent [index build](LockStage::IndexBuild) count as such a lock.
     TableLock,
-    /// Asking for the whole file after reading it, in a change of the journal mode (SQLite only).
+    /// Requesting the exclusive lock on the database file after having read it, while changing the
+    /// journal mode (SQLite only).
     JournalSwitch,
 }
 
-/// A preemption point. Its `Display` form follows `pauses before` in schedules.
+/// A point inside a statement at which it can be paused so that other sessions can run. In
+/// schedules, its `Display` form comes after the words `pauses before`.
 ///
 /// | Kind | Text |
 /// | --- | --- |
@@ -60,12 +63,13 @@ pub enum PointKind {
 pub struct PreemptionPoint {
     /// The action that comes next.
     pub kind: PointKind,
-    /// The row, table, index or function of that action. Empty for the other kinds, and if there are
-    /// `locks`.
+    /// The row, table, index or function that the next action uses. It is empty if the kind of
+    /// action has no object, and for a table lock, which `locks` describes instead.
     pub object: Arc<str>,
     /// The locks between which a [`PointKind::TableLock`] point lies. `None` for the other kinds.
     pub locks: Option<Arc<AdjacentLocks>>,
-    /// The number of equal points that the step has reached, including this one.
+    /// How many times the current step has reached a point with the same kind and object, including
+    /// this time. It is 2 before the second insert into a table, for example.
     pub occurrence: u16,
 }
 
@@ -83,7 +87,8 @@ const AGAIN: &str = " again";
 const INDEX_BUILD: &str = "building an index on ";
 const JOURNAL_SWITCH: &str = "switching the journal";
 
-/// Tells a statement's request for a table lock from its earlier ones on the same table.
+/// Distinguishes the successive lock requests that one statement makes on the same table. Each
+/// variant shows how a schedule writes it for a table named `team`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LockStage {
     /// Any request other than those below: `team`.
@@ -105,7 +110,7 @@ pub enum LockStage {
 pub struct RequestedLock {
     /// The name of the table.
     pub table: Arc<str>,
-    /// Which of the requests for that table it is.
+    /// Whether this is the initial lock on the table, or a later request such as an upgrade.
     pub stage: LockStage,
 }
 
@@ -242,7 +247,8 @@ impl fmt::Display for PreemptionPoint {
     }
 }
 
-/// What a paused session does next. Its `Display` form follows `pauses before` in schedules.
+/// The point at which a session is paused. In schedules, its `Display` form comes after the words
+/// `pauses before`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PausePoint {
     /// Its statement was preempted at this point.
@@ -289,22 +295,28 @@ pub enum PauseAt {
     Nth(u16),
     /// The point between table locks with this number, counted from 1.
     NthTableLock(u16),
-    /// The same point, provided that both its next lock and an earlier one of the step are known to
-    /// be requested in conflicting modes.
+    /// Like [`NthTableLock`](Self::NthTableLock), but the step pauses only if both the next table
+    /// lock and one that it has already taken are contended. A lock is contended if some request
+    /// for it in a conflicting mode is known.
     NthTableLockIfContended(u16),
     /// The next point before a row lock or an insert.
     NextRow,
-    /// This point.
+    /// Exactly the given point, as a schedule names it.
     Point(PreemptionPoint),
 }
 
 impl PauseAt {
-    /// The number in a [`Choice::Preempt`](crate::schedule::Choice::Preempt) after which the points
-    /// between table locks begin. They are numbered apart, because a search only learns as it goes
-    /// which of them matter, and a number must keep its meaning.
+    /// The offset that is added to the number of a point between two table locks in a
+    /// [`Choice::Preempt`](crate::schedule::Choice::Preempt). Smaller numbers denote the other
+    /// preemption points.
+    ///
+    /// The two kinds are numbered separately because a search discovers only gradually which table
+    /// locks are contended. With a single sequence, each such discovery would renumber the other
+    /// points.
     pub const TABLE_LOCKS_AFTER: u16 = 1 << 15;
 
-    /// Selects the point that has this number in a choice.
+    /// Decodes the number of a preemption point in a
+    /// [`Choice::Preempt`](crate::schedule::Choice::Preempt).
     pub fn numbered(point: u16) -> PauseAt {
         match point.checked_sub(PauseAt::TABLE_LOCKS_AFTER) {
             Some(number) => PauseAt::NthTableLock(number),
@@ -312,8 +324,9 @@ impl PauseAt {
         }
     }
 
-    /// Selects the point that a schedule names, or the next row if it names none. Returns `None` for
-    /// a pause that is no preemption.
+    /// Selects the point that a schedule names, or the next row lock or insert if it names none.
+    /// Returns `None` if the session is only waiting for the connection pooler, which is not a
+    /// point inside a statement.
     pub fn from_point(point: Option<&PausePoint>) -> Option<PauseAt> {
         match point {
             None => Some(PauseAt::NextRow),

@@ -13,23 +13,27 @@ pub const CALL_STEP: &str = "call";
 /// The name of the step in which a program's sleep ends.
 pub const WAKE_STEP: &str = "wake up";
 
-/// The name of the step in which a timer of a program expires while it waits for a reply. The
-/// program may have no reaction to it.
+/// The name of the step in which one of a program's timers expires while the program waits for a
+/// reply from the database. The program does not necessarily do anything in response.
 pub const TIMER_STEP: &str = "timer";
 
 /// The name of the step in which a program starts later than the others.
 pub const START_STEP: &str = "start";
 
-/// The number of words of a report that have a column of their own.
+/// How many words of a line that a program reports are available to properties as separate columns,
+/// `word1`, `word2` and so on.
 pub const REPORT_WORDS_MAX: usize = 12;
 
-/// The resolution of the time that a program is given, in microseconds. The server's clock ticks at
-/// every reading, so its exact value differs in nearly every interleaving.
+/// The resolution to which the time is rounded before a program sees it, in microseconds. The
+/// simulated server's clock advances at every reading. Without rounding, a program would see a
+/// different time in nearly every interleaving, and its recorded behavior could not be reused.
 pub const TIME_GRID: i64 = 10_000;
 
-/// The fraction of a second at which the clock starts when programs run, in microseconds. The clock
-/// ticks in microseconds and programs add round offsets, so the fraction marks a timestamp as derived
-/// from the clock.
+/// The fraction of a second, in microseconds, at which the simulated clock starts when external
+/// programs run.
+///
+/// The clock advances by single microseconds, and programs add round intervals such as 30 seconds.
+/// A timestamp with about this fraction can therefore be recognized as derived from the clock.
 pub const START_FRACTION: i64 = 17_000;
 
 /// Rounds a time of the server down to the [`TIME_GRID`].
@@ -37,7 +41,8 @@ pub fn coarse_time(micros: i64) -> i64 {
     micros - (micros - START_FRACTION).rem_euclid(TIME_GRID)
 }
 
-/// How a program is supervised, where that is possible.
+/// Options for the supervisor, which controls the clock and the system calls of a program under
+/// test on the systems that support it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Supervision {
     /// Whether it may connect to addresses other than Rowlock's.

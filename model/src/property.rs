@@ -21,14 +21,16 @@ pub enum Property {
     Stuck,
     /// A process panicked.
     Panic,
-    /// A query or a monitor with this name, even if a built-in property has the same name.
+    /// A property that the user has defined under this name, as an SQL query or as a monitor
+    /// written in Rust. It is distinct from a built-in property, even one with the same name.
     Stated(Arc<str>),
 }
 
 impl Property {
-    /// Returns the built-in property that has exactly this name, or else a stated one.
+    /// Returns the built-in property that has exactly this name, or otherwise a user-defined
+    /// property with the name.
     ///
-    /// This is for the readers of files, which hold only the name.
+    /// This is for parsing files, which store only the name of a property.
     pub fn from_name(name: &str) -> Property {
         Property::built_in(name).unwrap_or_else(|| Property::Stated(name.into()))
     }
@@ -60,7 +62,8 @@ impl Property {
         }
     }
 
-    /// Returns whether this is the query or the monitor named `name`.
+    /// Returns whether this is the user-defined property named `name`. A built-in property of that
+    /// name does not count.
     pub fn is_stated_as(&self, name: &str) -> bool {
         matches!(self, Property::Stated(own) if **own == *name)
     }
@@ -101,8 +104,9 @@ impl fmt::Display for Property {
 #[serde(untagged)]
 enum Serialized {
     Name(String),
-    /// A stated property with the name of a built-in one. Only binary formats have this form, so
-    /// that the merge of shards tells the two apart.
+    /// A user-defined property that has the same name as a built-in one. Only binary formats use
+    /// this form. The partial results of a search on several machines are stored in such a format,
+    /// and the two properties must stay distinct when those are merged.
     Stated([Arc<str>; 1]),
 }
 

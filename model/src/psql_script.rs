@@ -87,8 +87,8 @@ pub fn translate(script: &str, setup: &[String]) -> Translation {
     translate_for_roles(script, created_roles(setup), keeps_policies)
 }
 
-/// Translates a script that runs beside other sessions. It keeps the statements about any role,
-/// since those can take locks.
+/// Translates a script that runs concurrently with other sessions, such as a migration. Unlike in a
+/// setup, statements about unknown roles, such as `GRANT`, are kept, because they can take locks.
 pub fn translate_concurrent(script: &str) -> Translation {
     translate_for_roles(script, None, true)
 }
@@ -167,7 +167,9 @@ struct Context {
 
 impl Context {
     fn omits(&self, statement: &str, words: &[Word]) -> bool {
-        // The second setting is the default, and does not exist before PostgreSQL 17.
+        // Both statements are removed from a dump. An empty `search_path` would break unqualified
+        // names in appended SQL. `transaction_timeout = 0` is the default, and an error before
+        // PostgreSQL 17.
         const PREAMBLE: [&str; 2] = [
             "SELECT pg_catalog.set_config('search_path', '', false);",
             "SET transaction_timeout = 0;",
@@ -204,7 +206,9 @@ impl Context {
         are_absent(owner)
     }
 
-    /// Returns whether the setup creates none of the roles in the list that starts `words`.
+    /// Returns whether none of the roles in the comma-separated list at the start of `words` will
+    /// exist, because the setup does not create them. Special names such as `PUBLIC` count as
+    /// existing.
     fn are_absent(&self, words: &[Word]) -> bool {
         const IMPLICIT: [&str; 5] = [
             "public",
@@ -229,8 +233,9 @@ impl Context {
     }
 }
 
-/// Returns the roles that the scripts create, including inside `DO` blocks. Returns `None` if a
-/// name is computed.
+/// Returns the roles that the scripts create, including inside `DO` blocks. Returns `None` if the
+/// name of one is computed at run time, as with `format('CREATE ROLE %I', ...)`, so that any role
+/// may exist.
 fn created_roles(setup: &[String]) -> Option<Vec<String>> {
     let mut roles = Vec::new();
     for script in setup {

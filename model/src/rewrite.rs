@@ -1,4 +1,6 @@
-//! Decides how the statements of a session are changed in order to try a fix, on any server.
+//! Changes a program's statements on their way to the database, in order to test a suggested fix
+//! without editing the program. For example, it adds `FOR UPDATE` to a query, or wraps statements
+//! in a transaction. The simulators and the real servers share this code.
 
 use std::fmt::Debug;
 
@@ -6,31 +8,38 @@ use crate::sql_text::Statement;
 use crate::sql_text::TransactionControl::{Commit, Rollback};
 use crate::{DbError, Dialect, ErrorClass, Value, sql_text};
 
-/// Decides how statements are changed.
+/// Decides how a program's statements are changed before they reach the database, in order to test
+/// a suggested fix.
 pub trait Rewriter: Debug + Send + Sync {
-    /// Returns the change to a statement, if any. A script also gives the name of its process and
-    /// that of the step.
+    /// Returns the change to make to the statement `sql` with the arguments `args`, or `None` to
+    /// send it unchanged. If the statement comes from a scenario's SQL script, `step` has the name
+    /// of its process and the name of its step.
     fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite>;
 
-    /// Returns whether a program may exit unsuccessfully after this error.
+    /// Returns whether a program that fails after this error should not be reported for that. A fix
+    /// can introduce an error that the unchanged program does not handle yet, such as a
+    /// serialization failure.
     fn excuses(&self, error: &DbError) -> bool;
 }
 
 /// The change to one statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rewrite {
-    /// The statement that starts a transaction first, unless the client has one. The transaction
-    /// lasts until the client ends it, sends the statement again, or has finished its work.
+    /// The statement with which to start a transaction before this one, such as `BEGIN`. It is not
+    /// sent if the client is already in a transaction. The added transaction lasts until the client
+    /// commits or rolls back, sends the rewritten statement again, or has finished its work.
     pub begin: Option<&'static str>,
-    /// Whether the transaction lasts until the client has finished its work or rolls back, even if it
-    /// commits or sends the statement again. That is the effect of an outer transaction block.
+    /// Whether the transaction stays open until the client has finished its work or rolls back,
+    /// even if the client commits or sends the rewritten statement again. This imitates wrapping
+    /// the code in an outer transaction block, in which inner blocks do not really commit.
     pub encloses: bool,
-    /// The statements to run before it.
+    /// Additional statements to run before the rewritten one, such as `LOCK TABLE`.
     pub before: Vec<String>,
-    /// The statement that releases what `begin` and `before` have taken, if that is for this statement
-    /// only. It runs before the client's next one, or when the client has finished its work.
+    /// The statement that ends the transaction or releases the locks from `begin` and `before`,
+    /// such as `UNLOCK TABLES`, if they are meant for this one statement only. It runs before the
+    /// client's next statement, or when the client has finished its work.
     pub after: Option<&'static str>,
-    /// The text to send in its place.
+    /// The SQL to send instead of the client's statement, or `None` to send the original.
     pub sql: Option<String>,
 }
 
@@ -43,7 +52,7 @@ pub struct TransactionState {
     is_manual: bool,
     /// Whether a [`Rewrite`] has started a transaction.
     is_added: bool,
-    /// Whether the last statement of that transaction has failed.
+    /// Whether the last statement in the transaction that a [`Rewrite`] has started has failed.
     has_failed: bool,
     /// See [`Rewrite::encloses`].
     encloses: bool,
@@ -51,7 +60,8 @@ pub struct TransactionState {
     after: Option<&'static str>,
 }
 
-/// A statement that takes the place of the client's `BEGIN` or `COMMIT`, and has no effect.
+/// A statement without any visible effect. It is sent instead of a client's `BEGIN` or `COMMIT`
+/// that must not reach the server, so that the client still gets a reply.
 const NO_OP: &str = "SAVEPOINT rowlock_fix";
 
 fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
@@ -60,17 +70,21 @@ fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
 }
 
 impl TransactionState {
-    /// Returns whether the client's next statement runs in a transaction of its own making.
+    /// Returns whether the client itself has a transaction open, either explicitly or because it
+    /// has turned off MySQL's `autocommit`. A transaction that a [`Rewrite`] has added does not
+    /// count.
     pub fn is_open(self) -> bool {
         self.is_explicit || self.is_manual
     }
 
-    /// Returns whether `sql` is a `COMMIT` that the server does not get.
+    /// Returns whether `sql` is a `COMMIT` that must not be sent to the server, because a fix keeps
+    /// an [enclosing transaction](Rewrite::encloses) open.
     fn withholds(self, sql: &str, dialect: Dialect) -> bool {
         self.encloses && upper_words(sql, dialect) == ["COMMIT"]
     }
 
-    /// Follows the statements in `sql`.
+    /// Updates the state for the statements in `sql` that the client has sent, such as `BEGIN`,
+    /// `COMMIT` and `SET autocommit`.
     pub fn advance(&mut self, sql: &str, dialect: Dialect) {
         if self.withholds(sql, dialect) {
             self.is_explicit = false;
@@ -104,8 +118,11 @@ impl TransactionState {
         }
     }
 
-    /// Returns what to send for a statement of the client. The caller then reports the added `BEGIN`
-    /// to [`begin_added`](Self::begin_added), and the statement to [`advance`](Self::advance).
+    /// Returns the statements to send to the server for the client's statement `sql`, with
+    /// `rewrite` applied.
+    ///
+    /// The caller must then call [`begin_added`](Self::begin_added) if it has sent the plan's
+    /// `begin`, and pass the client's statement to [`advance`](Self::advance).
     pub fn plan(&mut self, sql: &str, rewrite: Rewrite, dialect: Dialect) -> Plan {
         let end = self.after.and_then(|_| self.end_added());
         let mut next = *self;
@@ -126,7 +143,8 @@ impl TransactionState {
                 _ => None,
             };
             if plan.tag.is_some() {
-                // The client takes the transaction over, as if it had begun it earlier.
+                // The client sends `BEGIN` while an added transaction is open. Let that transaction
+                // continue as the client's own, as if the client had begun it earlier.
                 plan.sql = Some(NO_OP.to_owned());
                 self.is_added = false;
             }
@@ -139,12 +157,14 @@ impl TransactionState {
             plan.end = end.or_else(|| self.end_added());
         }
         self.after = rewrite.after;
-        // MySQL also commits when `autocommit` is turned on, which cannot be withheld.
+        // With `autocommit` off, a transaction cannot be kept open by suppressing `COMMIT`, because
+        // MySQL also commits when the client turns `autocommit` on again.
         self.encloses |= rewrite.encloses && !next.is_manual;
         plan
     }
 
-    /// Returns whether a transaction is open, or a lock is held, that the client has not asked for.
+    /// Returns whether a [`Rewrite`] has opened a transaction or taken a lock that has yet to be
+    /// ended or released.
     pub fn is_added(self) -> bool {
         self.is_added || self.after.is_some()
     }
@@ -154,8 +174,10 @@ impl TransactionState {
         self.is_added = true;
     }
 
-    /// Returns the statement that ends what was [added](Self::is_added), if anything was. A transaction
-    /// is rolled back if its last statement has failed, as when an exception leaves a block.
+    /// Returns the statement that ends the transaction, or releases the lock, that a [`Rewrite`]
+    /// has added. Returns `None` if there is none. The transaction is rolled back if its last
+    /// statement has failed, as it would be when an exception leaves a transaction block, and is
+    /// committed otherwise.
     pub fn end_added(&mut self) -> Option<&'static str> {
         let after = self.after.take();
         let end = std::mem::take(&mut self.is_added).then(|| {
@@ -178,12 +200,14 @@ impl TransactionState {
     }
 }
 
-/// The statements that a server gets for one of the client, in the order of the fields.
+/// The statements to send to the server in place of one statement of the client. They are sent in
+/// the order of the fields: `end`, `begin`, `before`, and then the statement itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The end of the transaction that was added earlier.
+    /// The statement that ends a transaction or releases a lock that an earlier [`Rewrite`] has
+    /// added, such as `COMMIT`.
     pub end: Option<&'static str>,
-    /// The start of an added transaction.
+    /// The statement that starts a transaction which the client has not asked for, such as `BEGIN`.
     pub begin: Option<&'static str>,
     /// See [`Rewrite::before`].
     pub before: Vec<String>,
@@ -197,7 +221,8 @@ pub struct Plan {
 mod tests {
     use super::*;
 
-    /// Returns what the server gets if `SELECT` is to be in a transaction.
+    /// Returns the statements that the server receives for the client's space-separated
+    /// `statements`, if a fix starts a transaction before each `SELECT`.
     fn sent(statements: &str, encloses: bool) -> String {
         let mut state = TransactionState::default();
         let mut all = Vec::new();

@@ -37,7 +37,7 @@ impl std::hash::Hash for SessionId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId(pub u32);
 
-/// The fate of a statement that is in flight when its connection is lost.
+/// What happens to a statement that is in flight when its connection is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Loss {
@@ -56,10 +56,12 @@ pub enum Loss {
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Granularity {
-    /// Only when it blocks.
+    /// Other sessions can run in the middle of a statement only if it blocks on a lock. Otherwise,
+    /// statements are atomic.
     Statement,
-    /// Also at each [preemption point](crate::preemption::PointKind), such as before it locks a
-    /// row. The statement *pauses* there. SQLite has no such points.
+    /// A statement can also be paused at each [preemption point](crate::preemption::PointKind),
+    /// such as before it locks a row, so that other sessions run. SQLite's queries and writes have
+    /// no such points.
     #[default]
     Row,
 }
@@ -123,11 +125,13 @@ pub enum Choice {
     Advance(i64),
     /// The task that is waiting for a request is canceled at its await.
     Cancel(ProcessId, RequestId),
-    /// Runs a statement only until its preemption point with this
-    /// [number](crate::preemption::PauseAt::numbered).
+    /// Runs a statement only up to its preemption point with this
+    /// [number](crate::preemption::PauseAt::numbered), and pauses it there so that other sessions
+    /// can run.
     ///
-    /// A [`Schedule`] records this as the plain choice with the outcome [`Outcome::Pauses`], which
-    /// names the point in a way that a real server can follow too.
+    /// A [`Schedule`] does not store this variant. It stores the underlying choice, such as
+    /// [`Step`](Self::Step), with the outcome [`Outcome::Pauses`]. That names the point by a
+    /// description instead of a number, so that a replay on a real server can find it too.
     Preempt(Run, u16),
 }
 
@@ -198,7 +202,9 @@ pub struct Event {
     pub outcome: Option<Outcome>,
 }
 
-/// Returns the outcome with which the statement of `events[start]` has ended, or else its last wait.
+/// Returns the final result of the statement that `events[start]` sends, which a later event of the
+/// same session may hold if the statement had to wait. If the statement never finishes, returns its
+/// last wait or pause.
 pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
     let own = events[start..].iter();
     let own = own.filter(|event| event.actor == events[start].actor);
@@ -225,7 +231,7 @@ pub struct Statement {
     pub batch: bool,
 }
 
-/// The kinds of request that a [`Statement`] can stand for.
+/// The kinds of request that a [`Statement`] can represent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StatementKind {
     /// SQL that the code under test sent.
@@ -302,7 +308,8 @@ impl Statement {
         }
     }
 
-    /// Returns the action that this stands for, if any.
+    /// Returns the client action, such as waiting for a notification, if this entry records one
+    /// instead of SQL.
     pub fn action(&self) -> Option<&ClientAction> {
         match &self.kind {
             StatementKind::Action(action) => Some(action),
@@ -310,7 +317,7 @@ impl Statement {
         }
     }
 
-    /// Returns whether this stands for `step`.
+    /// Returns whether this entry records the wire protocol message `step`.
     pub fn is(&self, step: ProtocolStep) -> bool {
         self.kind == StatementKind::Protocol(step)
     }

@@ -16,11 +16,12 @@ use crate::verdict::Bounds;
 pub struct Scope {
     /// The server and its version.
     pub server: String,
-    /// What has executed the statements.
+    /// Whether a simulated or a real server has executed the statements.
     #[serde(default)]
     pub backend: BackendKind,
-    /// The number of times per run that the search has switched away from a process that could have sent
-    /// its next statement, or `None` if it has covered any number.
+    /// The maximum number of context switches per run that the search has covered, or `None` if
+    /// there was no such bound. A switch counts if it interrupts a process that could have sent its
+    /// next statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switches: Option<u32>,
     /// The name of each kind of process and its number of instances.
@@ -30,9 +31,9 @@ pub struct Scope {
     pub deployment: Option<String>,
     /// The bounds on faults, clock advances, sleeps, rounds and preemptions.
     pub bounds: Bounds,
-    /// The bounds that cannot have affected the result, because the search never met what they count.
-    /// For example, the bound on sleeps is unused if no process has asked to sleep. A search that cannot
-    /// tell leaves a bound out of this set, so that the bound is stated.
+    /// The bounds that cannot have affected the result, and are therefore not displayed. For
+    /// example, the bound on sleeps is unused if no process ever sleeps. If a search cannot tell
+    /// whether a bound has mattered, it does not add the bound here, so the bound is displayed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unused: BTreeSet<BoundKind>,
     /// The only processes that may crash, or none if all may.
@@ -55,22 +56,25 @@ pub struct Scope {
     /// Whether the timers of all external programs were explored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_virtual_time: bool,
-    /// Whether the programs ran their own SQLite, and were scheduled at its file locks.
+    /// Whether the programs used their own embedded SQLite. Rowlock then controls their order by
+    /// pausing them when they lock the database file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub schedules_file_locks: bool,
-    /// Whether a program has asked to be told when it is idle, and has been told. A worker stops then, so
-    /// the search has not covered its later polls, or the retries that those would make.
+    /// Whether Rowlock has notified a worker that it is idle, which the worker has requested in
+    /// order to shut down. The search has then not covered the worker's later polls, or the retries
+    /// that those would make.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stops_when_idle: bool,
-    /// The number of delays of programs that was explored, if there are programs.
+    /// How many [delays](Bounds::delays) per run the search has covered, if there are external
+    /// programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delays: Option<DelayLevel>,
     /// Whether a timeout that a script has set on the server was allowed to expire once per run, although
     /// the bounds allow no clock advance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_timeouts: bool,
-    /// The largest number of seeds that an instance of a program was run with, if the requests of
-    /// some program depend on its seed.
+    /// The largest number of different random seeds with which any instance of a program was run.
+    /// It is `None` unless some program sends different requests depending on its random numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seeds: Option<u32>,
     /// The addresses of the services that the user has declared irrelevant to the result.
@@ -86,22 +90,24 @@ pub struct Scope {
     pub live: Option<LiveScope>,
 }
 
-/// A bound on something that only some cases do. The other bounds, such as the one on crashes, apply to
-/// every process.
+/// A bound that is irrelevant to some cases, such as the bound on sleeps if no process sleeps. The
+/// bounds that are not listed here, such as the one on crashes, can affect every case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BoundKind {
-    /// [`Bounds::cancels`], which needs a process or a step that can be canceled.
+    /// [`Bounds::cancels`], which matters only if a process or a step can be canceled.
     Cancels,
-    /// [`Bounds::clock`], which needs a time to which the clock can advance.
+    /// [`Bounds::clock`], which matters only if there is a deadline or another time to which the
+    /// clock can advance.
     Clock,
-    /// [`Bounds::sleeps`], which needs a process that sleeps.
+    /// [`Bounds::sleeps`], which matters only if a process sleeps.
     Sleeps,
-    /// [`Bounds::rounds`], which needs a process that starts over.
+    /// [`Bounds::rounds`], which matters only if a process repeats or retries its steps.
     Rounds,
-    /// [`Bounds::preemptions`], which needs a statement with a point at which it can pause.
+    /// [`Bounds::preemptions`], which matters only if a statement has a point at which it can be
+    /// paused.
     Preemptions,
-    /// [`Scope::plans`], which needs a statement with more than one query plan.
+    /// [`Scope::plans`], which matters only if a statement has more than one query plan.
     Plans,
 }
 
@@ -112,13 +118,15 @@ pub enum BackendKind {
     /// A simulated server.
     #[default]
     Simulator,
-    /// A real server. It chooses among waiters and among plans itself, and its statements are not
-    /// preempted, so `holds` covers less than on the simulator.
+    /// A real server. The server itself chooses its query plans, and which of several waiting
+    /// sessions gets a lock. Its statements cannot be paused partway either. The verdict `holds`
+    /// therefore covers fewer runs than on the simulator.
     Server,
 }
 
 impl BackendKind {
-    /// Returns whether its runs are those of a real server, which need no replay.
+    /// Returns whether the statements ran on a real server. A counterexample from such a search
+    /// need not be replayed on a real server to confirm it.
     pub fn is_real(self) -> bool {
         match self {
             BackendKind::Simulator => false,
@@ -127,15 +135,18 @@ impl BackendKind {
     }
 }
 
-/// The level of delays that a search of programs has finished.
+/// The bound on [delays](Bounds::delays) up to which a search of external programs has finished. A
+/// delay is a pause of a program, or a reply that arrives out of order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DelayLevel {
-    /// The number of delays per run.
+    /// The maximum number of delays per run that was explored.
     pub count: u32,
-    /// Whether no run could have used more.
+    /// Whether allowing more delays would add no new runs, so that the search has in effect covered
+    /// any number of them.
     pub is_exhaustive: bool,
-    /// Whether programs that read a clock were paused only up to deadlines and timeouts, because they
-    /// merely store or log the time.
+    /// Whether the search has tried only the pauses that end at a deadline or a timeout, although a
+    /// program reads the clock. Other lengths are skipped if the programs only store or log the
+    /// time, and make no decision with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub omits_pauses: bool,
 }
@@ -159,7 +170,8 @@ pub(crate) fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> St
 }
 
 impl Scope {
-    /// Records whether the search has met what a bound counts.
+    /// Records whether a bound can have affected the search, for example whether any process has
+    /// slept. Unused bounds are not displayed.
     pub fn set_used(&mut self, kind: BoundKind, is_used: bool) {
         if is_used {
             self.unused.remove(&kind);
@@ -168,7 +180,8 @@ impl Scope {
         }
     }
 
-    /// Marks the bounds that `other` uses as used, for a verdict that rests on both searches.
+    /// Marks every bound that has affected the search of `other` as having affected this one too.
+    /// It is for a verdict that combines the results of both searches.
     pub fn add_used(&mut self, other: &Scope) {
         self.unused.retain(|kind| other.unused.contains(kind));
     }
@@ -210,7 +223,9 @@ impl Scope {
         }
     }
 
-    /// Returns the clauses of the live mode, in which the bounds only say which faults may occur.
+    /// Returns the phrases that describe the scope of a check in the [live mode](crate::live).
+    /// There, a bound on faults only says whether that kind of fault may occur, because each
+    /// episode has at most one fault.
     fn live_clauses(&self) -> Vec<String> {
         let bounds = &self.bounds;
         let may_pause = bounds.delays != Some(0) && bounds.max_delay_ms > 0;
@@ -246,8 +261,9 @@ impl Scope {
         clauses
     }
 
-    /// Returns one clause for each bound that can have affected the search, such as `no faults`, and for
-    /// each option that is in effect. Brief clauses do not say that a bound applies to each process.
+    /// Returns the phrases that describe the scope to a user: one for each bound that can have
+    /// affected the search, such as `no faults`, and one for each option that is in effect. If
+    /// `is_brief` is true, the words `per process` are omitted.
     pub fn clauses(&self, is_brief: bool) -> Vec<String> {
         if self.live.is_some() {
             return self.live_clauses();
@@ -260,7 +276,8 @@ impl Scope {
             if self.uses(BoundKind::Clock) {
                 clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
             }
-            // This limit is stated even if no advance was possible, because it can be the reason for that.
+            // State this limitation even if the clock never advanced. The search may have found no
+            // time to advance to precisely because it considers only deadlines.
             clauses.push("clock stops around deadlines".to_owned());
         }
         if self.has_timeouts {

@@ -201,11 +201,13 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// [`Bounds::sleeps`](crate::verdict::Bounds::sleeps) sleeps.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Like [`sleep`](Self::sleep), for a timer that ends only if the work that it accompanies is
-    /// slow, such as the pause between two heartbeats.
+    /// Like [`sleep`](Self::sleep), but for a background timer that normally does not expire,
+    /// because the work that it accompanies finishes first. An example is the interval between two
+    /// heartbeats while a job is being handled.
     ///
-    /// The simulator treats it like a timeout. While other work can proceed, it ends only within
-    /// [`Bounds::clock`](crate::verdict::Bounds::clock) or during another sleep.
+    /// The simulator treats it like a timeout. As long as other work can proceed, it expires only
+    /// through one of the clock advances that [`Bounds::clock`](crate::verdict::Bounds::clock)
+    /// allows, or because an ordinary sleep outlasts it.
     fn background_sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
         self.sleep(duration)
     }

@@ -45,7 +45,8 @@ const METADATA: Modes = [
     ("EXCLUSIVE", b"XXXXXXXX"),
 ];
 
-/// The number of modes, at the start of each table, that queries and writes take.
+/// The number of weak lock modes that ordinary queries and writes take. They are the first entries
+/// of both [`POSTGRES`] and [`METADATA`].
 const ROUTINE_MODES: usize = 3;
 
 /// The mode of a lock on a whole table. Two modes can be compared only if they are of the same server.

@@ -33,15 +33,18 @@ pub struct Bounds {
     /// The maximum number of times that each process runs its steps, including retries and polling
     /// rounds. 0 means unbounded.
     pub rounds: u32,
-    /// The number of sleeps that each process may finish without using `clock`. Defaults to 2.
-    /// Ending a sleep advances the clock for all processes. A sleep of no duration is not counted.
+    /// The number of sleeps that each process may finish without counting against the bound
+    /// `clock`. Defaults to 2. Ending a sleep advances the clock for all processes. A sleep of zero
+    /// length is not counted.
     pub sleeps: u32,
     /// The maximum number of times per run that a statement is preempted although it is not
     /// blocked (Musuvathi and Qadeer, PLDI 2007). 0 makes statements atomic.
     pub preemptions: u32,
-    /// The maximum number of delays of unmodified programs per run. A delay is a reply that
-    /// overtakes an earlier one to the same instance, or a pause of an instance while time passes.
-    /// With `None`, one delay is required, and more are tried while that is cheap.
+    /// The maximum number of delays of external programs per run. A *delay* is a deviation from the
+    /// default timing: either a reply overtakes an earlier one to the same instance of a program,
+    /// or an instance is paused while time passes.
+    ///
+    /// With `None`, the search must cover one delay, and goes on to more as long as that is cheap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delays: Option<u32>,
     /// The longest pause of an instance of a program, in milliseconds. Defaults to one hour.
@@ -95,7 +98,8 @@ impl Default for Limits {
     }
 }
 
-/// A violated property and its counterexample, or a run that is for review.
+/// A violated property and the run that violates it. It also represents a run with the verdict
+/// `review`, whose difference from the serial runs may be harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The property.
@@ -104,8 +108,9 @@ pub struct Violation {
     pub detail: String,
     /// The counterexample, minimized as far as the explorer could.
     pub schedule: Schedule,
-    /// The ascending indexes of the events on which the violation is known to depend. Without a
-    /// trace, these are only the events of a cycle, or those that a monitor counted.
+    /// The indexes of the events in the schedule on which the violation is known to depend, in
+    /// ascending order. If no `trace` was recorded, these are only the events that form a
+    /// dependency cycle, or that a monitor has counted.
     #[serde(default, rename = "matters")]
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something in this run, with its output.
@@ -117,11 +122,13 @@ pub struct Violation {
     /// The server's state at each step, if the explorer was asked to record it.
     #[serde(skip)]
     pub trace: Option<Box<crate::inspection::Trace>>,
-    /// What distinguishes it from other violations. A property that the user states has none.
+    /// The kind of problem and what it affects, which distinguish this violation from others of the
+    /// same built-in check. It is `None` for a property that the user has defined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finding: Option<Finding>,
-    /// The checks and acts that explain it, the one whose act came last first. It is empty if no
-    /// statement is known to have gone stale.
+    /// The pairs of statements that explain the violation, each typically a stale read and the
+    /// write that relied on it. The pair whose second statement ran last comes first. The list is
+    /// empty if no such statements are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blame: Vec<crate::blame::Blame>,
     /// The differences from the closest serial run, if the runs were compared. The most informative one
@@ -135,7 +142,8 @@ pub struct Violation {
     /// It is empty if they were not recorded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<String>,
-    /// The same for the closest serial run.
+    /// The status of each HTTP response, with the target of a redirect, in the serial run that is
+    /// most similar to this one. Reports show them next to `answers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub serial_answers: Vec<String>,
 }
@@ -147,8 +155,9 @@ impl Violation {
         finding.is_some_and(|finding| !finding.kind.is_violation())
     }
 
-    /// Returns whether its finding [is due to the new schema](crate::finding::FindingKind::is_due_to_new_schema)
-    /// of a migration.
+    /// Returns whether the violation is an
+    /// [incompatibility](crate::finding::FindingKind::is_due_to_new_schema) between a migration and
+    /// the running code, which occurs even without concurrency.
     pub fn is_due_to_new_schema(&self) -> bool {
         let finding = self.finding.as_ref();
         finding.is_some_and(|finding| finding.kind.is_due_to_new_schema())
@@ -166,7 +175,9 @@ pub struct Counts {
     pub statements: u64,
     /// The number of states with no successor.
     pub terminal_states: u64,
-    /// The number of times that an actor's future was actually polled, once per distinct history.
+    /// The number of times that the future of a process written in Rust was actually polled. Its
+    /// behavior is recorded and reused, so it is polled only once for each distinct sequence of
+    /// results that it receives.
     pub polls: u64,
     /// The number of times that an external program was started.
     #[serde(default)]
@@ -183,15 +194,18 @@ pub struct Counts {
     /// of them only by exchanging independent statements or identical programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<u64>,
-    /// The number of hits for each coverage mark.
+    /// Unused: no search adds an entry to this map, so it is always empty.
     pub marks: BTreeMap<String, u64>,
-    /// What the episodes have exercised, in the live mode.
+    /// The numbers of jobs, events and faults, if workers that never exit were checked in the [live
+    /// mode](crate::live).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Box<LiveCounts>>,
 }
 
 impl Counts {
-    /// Returns the number of runs: those that were executed one by one, or else the final states.
+    /// Returns the number of runs that the search has covered. That is `executions` if runs were
+    /// executed one by one, as in a random search, and otherwise the number of distinct final
+    /// states.
     pub fn runs(&self) -> u64 {
         match self.executions {
             0 => self.terminal_states,
@@ -241,8 +255,9 @@ pub enum Verdict {
     Holds,
     /// A property is violated.
     Violated(Box<Violation>),
-    /// A run ends differently from every serial run, but no work is visibly done twice or lost. Only
-    /// the author knows whether that matters.
+    /// A concurrent run ends differently from every run in which the processes run one after
+    /// another, but there is no evidence that work was done twice or lost. The user must decide
+    /// whether the difference matters.
     Review(Box<Violation>),
     /// Inconclusive: no two processes conflicted, a `sometimes` condition never occurred, a sleep
     /// never ended, or a process ignored the error of invalid SQL.
@@ -265,7 +280,8 @@ impl From<Violation> for Verdict {
 }
 
 impl Verdict {
-    /// Returns whether the search holds, or would hold if each event that a property counts had occurred.
+    /// Returns whether the verdict is `holds`, or is `vacuous` only because a property restricts an
+    /// event that never occurred.
     pub fn holds_or_lacks_event(&self) -> bool {
         matches!(
             self,
@@ -328,7 +344,7 @@ pub enum SqlOwner {
     Setup,
     /// The query of the property with this name.
     Property(String),
-    /// The connect script of the process or session with this label.
+    /// The SQL that the process or session with this label runs whenever it opens a connection.
     ConnectScript(String),
 }
 
@@ -370,18 +386,22 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What a search has concluded apart from the violations that it has found.
+/// The verdict that a search would have if all the violations that it has found were accepted, for
+/// example by a baseline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Remainder {
-    /// Nothing, because it has stopped at its first violation.
+    /// Nothing is known about the other interleavings, because the search has stopped at its first
+    /// violation.
     #[default]
     Unknown,
     /// Every other interleaving within the bounds is correct.
     Holds,
-    /// It has covered every interleaving, but the others show nothing.
+    /// The search has covered every interleaving, but those without a violation have not really
+    /// tested the code, for this reason.
     Vacuous(VacuousReason),
-    /// It has gone on, but has not covered every interleaving.
+    /// The search has continued after its violations, but has not covered every interleaving, for
+    /// this reason.
     Incomplete(IncompleteReason),
 }
 
@@ -424,8 +444,10 @@ pub struct Exploration {
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
     pub notes: Vec<Note>,
-    /// Whether the user has not chosen the bound on clock advances, and the code needs a higher one. A
-    /// comparison with the clock needs one advance, and a window of time, such as the current hour, needs two.
+    /// Whether the search should be repeated with a higher bound on clock advances. It is true only
+    /// if the user has not set that bound, and the code depends on the time. A comparison with the
+    /// clock needs one advance. A window of time, such as the current hour, needs two: one to just
+    /// before its end, and one past it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_clock_advance: bool,
 }
@@ -446,8 +468,9 @@ impl Exploration {
         }
     }
 
-    /// Adds violations that the search has passed on its way to the current verdict. The most severe of
-    /// all becomes the verdict. Those that another one [supersedes](Violation::supersedes) are dropped.
+    /// Adds violations that the search has found and continued past. The most severe of all
+    /// violations becomes the verdict, and the previous verdict without violations is kept in
+    /// `remainder`. A violation that another one [supersedes](Violation::supersedes) is dropped.
     pub fn add_violations(&mut self, violations: impl IntoIterator<Item = Violation>) {
         let mut all = self.take_violations();
         for violation in violations {
@@ -484,8 +507,9 @@ impl Exploration {
         self.verdict.violation().into_iter().chain(&self.others)
     }
 
-    /// Returns the verdict that remains if all violations are accepted. It has no violation, and it
-    /// is `holds` only if the search has gone on to its end.
+    /// Returns the verdict that remains if the user accepts all violations. It is never `violated`
+    /// or `review`, and it is `holds` only if the search has continued to its end after finding
+    /// them.
     pub fn verdict_without_violations(&self) -> Verdict {
         if self.verdict.violation().is_none() {
             return self.verdict.clone();

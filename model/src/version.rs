@@ -229,7 +229,8 @@ fn numbers(dialect: Dialect) -> String {
     all.collect::<Vec<_>>().join(", ")
 }
 
-/// The version to simulate of each product where none is named. The default is the newest.
+/// The version of each database product that is simulated if the user names the product without a
+/// version. The default is the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DefaultVersions {
     /// The version of PostgreSQL.

@@ -13,11 +13,12 @@ pub enum ArrayError {
     LowerBound,
 }
 
-/// The element type of an array, and the bytes of each element that is not null.
+/// The OID of an array's element type, and the bytes of each element, which are `None` for a null.
 pub type Elements<'a> = (u32, Vec<Option<&'a [u8]>>);
 
-/// Returns the bytes that precede the elements, each of which starts with its length. Without a
-/// `lower_bound`, the array has no dimension and must be empty.
+/// Returns the header of an array of `items`, whose element type has the OID `element`. The caller
+/// must append the elements, each preceded by its length. If `lower_bound` is `None`, the array has
+/// no dimension, and `items` must be empty.
 pub fn header(element: u32, items: &[Value], lower_bound: Option<u32>) -> Vec<u8> {
     let has_nulls = items.iter().any(Value::is_null);
     let mut words = vec![lower_bound.is_some().into(), has_nulls.into(), element];

@@ -1,4 +1,6 @@
-//! Tells one race from another: within a command by its lines, and over time by its signatures.
+//! Decides whether two violations are the same race. Within one invocation of Rowlock, races are
+//! compared by their source lines. Baselines must survive edits that move lines, so they use
+//! *signatures* instead, which are checksums of the code and the SQL.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,17 +12,20 @@ use crate::Dialect;
 use crate::call_stack::StackFrame;
 use crate::sql_text::{Statement, Token, Verb};
 
-/// The identity of a race: the check, its table and the act of each [`Blame`]. All violations that one
-/// race causes share it, whatever their kinds, routes and values.
+/// A key that is equal for all violations that the same race causes, whatever their kinds, routes
+/// and values. For each [`Blame`], it has the source location of the stale read, the table of that
+/// read, and the source location of the statement that relied on it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity(BTreeSet<(Site, Option<String>, Site)>);
 
-/// A statement of a program.
+/// Identifies the code that sends a statement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Site {
-    /// The path and the line of its place, and of its caller.
+    /// The file and line of the statement's [`place`](BlamedStatement::place), followed by those of
+    /// its [`caller`](BlamedStatement::caller) if it has one.
     Lines(Vec<(String, u32)>),
-    /// Its signature, if it has no place.
+    /// The statement's [`signature`](BlamedStatement::signature), which is used if its source line
+    /// is unknown.
     Unplaced(String),
 }
 
@@ -41,7 +46,9 @@ impl Site {
 }
 
 impl Identity {
-    /// Returns the identity of a violation with this blame, which has been placed, unless it is empty.
+    /// Returns the identity of the race that `blame` describes, or `None` if `blame` is empty. The
+    /// source locations must already have been filled in by
+    /// [`Violation::place_blame`](crate::verdict::Violation::place_blame).
     pub fn of(blame: &[Blame]) -> Option<Identity> {
         let key = |Blame { check, act, .. }: &Blame| {
             (Site::of(check), check.table.clone(), Site::of(act))
@@ -50,12 +57,14 @@ impl Identity {
     }
 }
 
-/// Returns the [signature](BlamedStatement::signature) of a statement. Baselines store it, so a change
-/// here needs a new version of that file.
+/// Returns the [signature](BlamedStatement::signature) of a statement. Baseline files store
+/// signatures, so any change to this computation needs a new version of that file format.
 ///
-/// The checksum covers the command, the table and the names in the condition. With a place, it also covers
-/// the text of that call and of its caller, which tells two races in one function apart. Only without one
-/// does it cover the columns that are written, since an ORM may list all, and a new column is not a new race.
+/// The checksum always covers the SQL command, the table and the names in the `WHERE` clause. If
+/// the source location is known, it also covers the source text of the call and of its caller,
+/// which distinguishes two races in one function. Only if the location is unknown does it cover the
+/// columns that are written. An ORM may list every column of a table, and adding a column should
+/// not turn an accepted race into a new one.
 pub(super) fn signature(blamed: &BlamedStatement, sql: &str, dialect: Dialect) -> String {
     let place = blamed.place.as_ref();
     let mut parts = Vec::new();
@@ -114,8 +123,9 @@ pub(super) fn verb(sql: &str, dialect: Dialect) -> Verb {
     first.map_or_else(|| Verb::of(sql, dialect), |write| write.verb)
 }
 
-/// Returns the positions of the main `WHERE` clause, or else of the first one in a subquery. Without any,
-/// the range is empty, and starts where the clause would.
+/// Returns the token range of the main `WHERE` clause or, if there is none, of the first one in a
+/// subquery. If the statement has no such clause at all, the range is empty and lies where the
+/// clause would be.
 fn condition(statement: &Statement<'_>) -> Range<usize> {
     const LATER_CLAUSES: [&str; 5] = ["group", "order", "limit", "for", "returning"];
     let all = statement.tokens().len();
@@ -127,7 +137,8 @@ fn condition(statement: &Statement<'_>) -> Range<usize> {
     start..statement.clause_end(start, &LATER_CLAUSES)
 }
 
-/// Returns the line of a frame without white space, and those that follow while a bracket is open.
+/// Returns the source text of the call at a frame, with all whitespace removed. That is the frame's
+/// line, and the following lines for as long as a bracket is open.
 fn call_text(frame: &StackFrame) -> String {
     let mut text = String::new();
     for (_, line) in frame.excerpt.iter().filter(|(at, _)| *at >= frame.line) {
@@ -139,8 +150,8 @@ fn call_text(frame: &StackFrame) -> String {
     text
 }
 
-/// Returns the distinct keywords and names among some tokens, so that neither a value nor the length of a
-/// list has an effect.
+/// Returns the distinct keywords and names in a range of tokens, sorted and joined by spaces.
+/// Values are omitted, so `id IN (1)` and `id IN (7, 8)` give the same result.
 fn names(statement: &Statement<'_>, positions: Range<usize>) -> String {
     let tokens = statement.tokens();
     let has_quoted_strings = matches!(statement.dialect(), Dialect::MySql | Dialect::MariaDb);
@@ -148,7 +159,8 @@ fn names(statement: &Statement<'_>, positions: Range<usize>) -> String {
         Token::Word(word) => {
             let is_prefix = matches!(tokens.get(at + 1), Some(Token::Text(_)))
                 && statement.bytes(at..at + 1).end == statement.bytes(at + 1..at + 2).start;
-            // A driver adds a cast to some values, but not to `NULL`.
+            // Treat the type in a cast such as `'x'::text` as part of the value. A driver adds
+            // casts to some values but not to `NULL`, which must not change the result.
             let is_cast = at > 0 && statement.is_symbol(at - 1, ':');
             word.starts_with(|c: char| c.is_ascii_digit())
                 || statement.is(at, &["null", "true", "false", "default"])

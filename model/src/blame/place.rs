@@ -1,4 +1,5 @@
-//! Chooses the frames that stand for a check and its act.
+//! Chooses the source lines at which the two statements of a race are reported, from the frames of
+//! their call stacks.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,9 @@ use crate::sql_text::Statement;
 use crate::verdict::Violation;
 
 impl Violation {
-    /// Fills in the place and the signature of each check and act, from the schedule and the stacks of
-    /// this violation alone. Call it again if one of those changes.
+    /// Fills in the source location, the caller, the signature and the SQL command of each
+    /// statement in [`blame`](Self::blame). It uses only this violation's own schedule and call
+    /// stacks, and must be called again if either of those changes.
     pub fn place_blame(&mut self, dialect: Dialect) {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
@@ -37,11 +39,12 @@ impl Violation {
     }
 }
 
-/// Returns whether an act uses no stale value, so that the fault lies with the function that has decided to send it.
+/// Returns whether the second statement of a race (the act) uses no stale value itself. If so, the
+/// bug is in the function that decided to send it, and the race is reported there.
 ///
-/// A second query changes nothing, and `SET n = n + 1` overwrites nothing. If such an increment runs twice, it is
-/// its caller that has got past a check. A comment that accepts the race at the increment would also hide
-/// the races of other callers.
+/// A query changes nothing, and `SET n = n + 1` overwrites nothing. If such an increment runs twice
+/// when it should run once, the mistake is the stale check in its caller. Also, a `rowlock: ignore`
+/// comment at the increment would hide the races of all its other callers.
 fn is_right_in_itself(kind: BlameKind, sql: &str, dialect: Dialect) -> bool {
     match kind {
         BlameKind::Reread => true,
@@ -50,8 +53,12 @@ fn is_right_in_itself(kind: BlameKind, sql: &str, dialect: Dialect) -> bool {
     }
 }
 
-/// Returns the stack of an event, with what its frames mention of any statement of the same call. An ORM
-/// also reads and writes related tables, which the call need not name.
+/// Returns the call stack of an event. The [`Mention`] of each frame is raised to the highest that
+/// it has for any statement sent from exactly the same stack.
+///
+/// One ORM call can send several statements, including some for related tables that the source does
+/// not name. Without this step, the calling function would look like a generic helper for those
+/// statements.
 pub(super) fn stack_of_call(stacks: &BTreeMap<usize, CallStack>, event: usize) -> CallStack {
     let mut own = calls(stacks.get(&event).map_or(&[], Vec::as_slice)).to_vec();
     for other in stacks.values().map(|stack| calls(stack)) {
@@ -64,16 +71,19 @@ pub(super) fn stack_of_call(stacks: &BTreeMap<usize, CallStack>, event: usize) -
     own
 }
 
-/// Returns the frame of `stack` that is responsible for its statement. `partner` is the stack of the
-/// other statement of the pair.
+/// Returns the frame of `stack` at which its statement should be reported. `partner` is the call
+/// stack of the other statement of the race.
 ///
-/// That is the innermost one that spells the statement out. Otherwise several functions put the statement
-/// together, and the outermost one that takes part has made the decision. A stack whose frames only
-/// pass a request on to a package has no place.
+/// The preferred frame is the innermost one whose function fully specifies the statement
+/// ([`Mention::Statement`]). If there is none, several functions build the statement together, like
+/// a repository's `save()` and the caller that sets the fields. The outermost of them is then
+/// chosen, because it has made the decision. The result is `None` if the user's code only passes
+/// the request on to an installed package.
 pub(super) fn place<'a>(stack: &'a [StackFrame], partner: &[StackFrame]) -> Option<&'a StackFrame> {
     let innermost = stack.first()?;
     let fork = fork(stack, partner);
-    // The callers of the function that both checks and acts have no part in the race.
+    // Ignore the frames outside the function that leads to both statements. They have no part in
+    // the race.
     let frames = fork.map_or(stack, |at| &stack[..=at]);
     let frames = &frames[wrappers(frames, partner)..];
     let is_shared = |frame: &StackFrame| partner.iter().any(|other| is_same_line(frame, other));
@@ -87,22 +97,28 @@ pub(super) fn place<'a>(stack: &'a [StackFrame], partner: &[StackFrame]) -> Opti
     if named.is_some() || innermost.library.is_some() {
         return named;
     }
-    // The source has another name for the table. One call of an ORM can send both statements, but a line
-    // that passes both to a driver is a wrapper.
+    // No frame mentions the table, so the source must have another name for it. Use a frame that
+    // the two statements do not share. A shared line is acceptable only if it calls an ORM, which
+    // can send both statements in one call. A shared line that calls the driver is just a wrapper.
     unshared().next().or(innermost.orm.map(|_| innermost))
 }
 
-/// Returns the number of innermost frames that the other statement also passes, from another caller.
+/// Returns how many innermost frames `stack` has in common with `partner`, the stack of the other
+/// statement of the race. These belong to shared helpers, such as a wrapper of `execute`. Returns 0
+/// if the stacks agree in all the frames that both have.
 fn wrappers(stack: &[StackFrame], partner: &[StackFrame]) -> usize {
     let mut pairs = stack.iter().zip(partner);
     pairs.position(|(a, b)| !is_same_line(a, b)).unwrap_or(0)
 }
 
-/// Returns the position in `stack` of the function that leads to both statements from different lines.
+/// Returns the index in `stack` of the function in which the paths to the two statements of a race
+/// diverge. That function appears in both `stack` and `partner`, but at different lines. An example
+/// is a `withdraw()` that calls `get_balance()` on one line and `set_balance()` on the next.
 ///
-/// The stacks cannot simply be compared from their outer ends, since those are cut off at a fixed depth,
-/// and after an `await`. The anonymous functions of a file look alike, so the innermost match counts, and
-/// none with a line that both statements pass.
+/// The stacks cannot simply be compared from their outer ends, because they are truncated at a
+/// fixed depth and after an `await`. All anonymous functions of a file look like the same function.
+/// To avoid confusing them, the innermost match is used, and a line that occurs in both stacks
+/// never matches.
 pub(super) fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
     let has = |frames: &[StackFrame], frame| {
         frames

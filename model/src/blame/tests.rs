@@ -26,7 +26,8 @@ fn signature(place: Option<&StackFrame>, sql: &str, dialect: Dialect) -> String 
     identity::signature(&blamed, sql, dialect)
 }
 
-/// Returns the lines of a check and an act with these stacks.
+/// Returns the line numbers at which the two statements of a race are reported, given their call
+/// stacks.
 fn lines(check: &[Call], act: &[Call]) -> [Option<u32>; 2] {
     let [check, act] = [check, act].map(|calls| Vec::from_iter(calls.iter().map(frame)));
     [place(&check, &act), place(&act, &check)].map(|place| Some(place?.line))

@@ -5,7 +5,8 @@
 /// its lease is unexpired by the claimer's clock.
 pub const ONE_LIVE_HOLDER: &str = "one live holder";
 
-/// A settlement takes effect only if it comes from the process that claimed the row last.
+/// Completing, retrying or releasing a row takes effect only if it comes from the process that
+/// claimed the row last.
 pub const ONLY_THE_HOLDER_SETTLES: &str = "only the holder settles";
 
 /// No row is completed twice.

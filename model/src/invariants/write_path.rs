@@ -1,5 +1,7 @@
-//! Names of the invariants that the write paths maintain for their callers, as used by checkers and
-//! scenario files. Invariants on table contents are written in SQL and described in each module.
+//! Names of the invariants that the *write paths* maintain for their callers. These are the
+//! read-modify-write transactions in `model/lnd`. Checkers and scenario files use these names.
+//! Invariants on table contents are instead written in SQL, and described in each module of that
+//! crate.
 
 /// A caller that loses a race to create something does not get an error.
 pub const A_LOST_RACE_IS_INVISIBLE: &str = "a lost race is invisible";

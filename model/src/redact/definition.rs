@@ -1,16 +1,20 @@
-//! What a secret is. The same definition applies to environment variables, options, headers, cookies,
-//! fields and columns: the name suggests a [`Kind`] of secret, and the value is not too ordinary for it.
+//! Defines which values count as secrets. The same definition applies to environment variables,
+//! options, headers, cookies, fields and columns. The name must suggest a [`Kind`] of secret, and
+//! the value must not be too ordinary for that kind, as `true` or `postgres` would be.
 
 use super::random::is_random;
 
-/// The words that name a password. Text that assigns a value to one is masked whatever the value is.
+/// The words that name a password. If a text assigns a value to such a name, as in `password=abc`,
+/// the value is masked however ordinary it looks.
 pub(super) const PASSWORDS: [&str; 4] = ["password", "passwd", "pwd", "pass"];
 
-/// The other names of a [`Kind::Credential`], without separators.
+/// The names other than [`PASSWORDS`] that indicate a [`Kind::Credential`]. They are written
+/// without underscores or hyphens, so `apikey` matches `api_key`.
 const CREDENTIALS: &str = "accesskey apikey authorization credential dbpass passcode passphrase \
     privatekey pw secret secretkey";
 
-/// The names of a [`Kind::Token`], without separators.
+/// The names that indicate a [`Kind::Token`]. They are written without underscores or hyphens, so
+/// `sessionid` matches `session_id`.
 const TOKENS: &str = "accesscode auth authcode authkey authorizationcode backupcode bearer cookie \
     csrf hmac jwt key licensekey otp pat pepper recoverycode resetcode salt session sessionid sessionkey \
     sid sig signature signingkey sk token totp verificationcode webhookurl xsrf";
@@ -22,13 +26,16 @@ const FORMS: &str = "b base confirm confirmation data digest enc encrypted hash 
 /// The last words of names that describe a secret without holding it, such as `token_id`.
 const ATTRIBUTES: &str = "address dir file id ids name path prefix type uri url uuid";
 
-/// The words that make a following `key` or `token` an identifier, which explains a finding.
+/// The words after which `key` or `token` names an ordinary identifier instead of a secret, as in
+/// `idempotency_key` or `fencing_token`. Such values stay visible, because they help to understand
+/// a race.
 const IDENTIFIERS: &str = "business cache composite config dedup dedupe deduplication fence fencing \
     foreign group idempotence idempotency idempotent index lease lock lookup natural object order \
     page parent partition primary public range routing row setting shard sort surrogate \
     translation unique";
 
-/// The length from which a name also counts at the end of a longer word, as in `PGPASSWORD`.
+/// The minimum length at which the name of a secret is also recognized as the end of a longer word,
+/// as `password` is in `PGPASSWORD`. Shorter names must be whole words, so `monkey` is not a `key`.
 const MIN_SUFFIX_LEN: usize = 5;
 
 /// How strongly a name suggests a secret, from the weakest to the strongest.
@@ -39,8 +46,9 @@ pub(super) enum Kind {
     /// A column named `key`. Its value is a secret if it is generated, like the key of an invitation, and not
     /// if it is a name, like the key of a setting.
     KeyColumn,
-    /// The name `key` elsewhere, or in a table whose name mentions a secret. Its value is a secret if it
-    /// would be one for either of the weaker kinds.
+    /// The name `key` outside a table, as in a query string, or as a column of a table whose name
+    /// mentions a secret. Its value is a secret if it would be one for [`Kind::KeyColumn`] or for
+    /// [`Kind::Mention`].
     Key,
     /// A name that is also used for counters and labels, such as `token` or `provider_key`.
     Token,
@@ -51,7 +59,7 @@ pub(super) enum Kind {
 impl Kind {
     /// Returns the kind of secret that a name suggests, such as that of a header or a field.
     pub(super) fn of(name: &str) -> Option<Kind> {
-        // The shell's working directory.
+        // `PWD` is the shell's working directory, not a password.
         if name == "PWD" {
             return None;
         }
@@ -67,8 +75,9 @@ impl Kind {
         (is_mentioned && !is_attribute).then_some(Kind::Mention)
     }
 
-    /// Returns the kind of secret that an environment variable or an option holds. There, `key` only
-    /// mentions a secret, as in `--key my-signing-key-2026`.
+    /// Returns the kind of secret that the name of an environment variable or a command-line option
+    /// suggests. Here, a bare `key` counts only as a [`Kind::Mention`], so its value is a secret
+    /// only if it is long and looks generated, as in `--key my-signing-key-2026`.
     pub(super) fn of_option(name: &str) -> Option<Kind> {
         match Kind::of(name)? {
             Kind::Key => Some(Kind::Mention),
@@ -82,8 +91,9 @@ impl Kind {
         Kind::of(name).or((name == "code").then_some(Kind::Mention))
     }
 
-    /// Returns the kind of secret that a column holds. One that is only called `key` or `value` can also
-    /// hold what its table is named after. `table` is empty if it is unknown.
+    /// Returns the kind of secret that the name of a column suggests. For a generic name such as
+    /// `key` or `value`, the name of the table counts too, as in `api_token.value`. `table` is
+    /// empty if it is unknown.
     pub(super) fn of_column(table: &str, column: &str) -> Option<Kind> {
         if is_generic(column) {
             match (Kind::of(table), Kind::of(column)) {
@@ -91,21 +101,23 @@ impl Kind {
                 (of_table, of_column) => of_table.max(of_column),
             }
         } else if column.eq_ignore_ascii_case("id") {
-            // The ID of a session is its cookie.
+            // In a table such as `sessions`, the ID is itself the secret that the cookie carries.
             Kind::of(table).map(|_| Kind::Mention)
         } else {
             Kind::of(column)
         }
     }
 
-    /// Returns the kind of secret in a table of settings, where the name of a value is in the cell
-    /// before it.
+    /// Returns the kind of secret in a row of a name-value table, such as `('smtp_password', 'x')`.
+    /// If `column` has a generic name such as `value`, then `previous_cell`, the value of the
+    /// column before it, is taken as the name of the setting.
     pub(super) fn of_setting(column: &str, previous_cell: &str) -> Option<Kind> {
         let is_setting = is_generic(column) && !previous_cell.contains(' ');
         is_setting.then(|| Kind::of_column(previous_cell, column))?
     }
 
-    /// Returns the kind that the last words of a name stand for.
+    /// Returns the kind of secret that a name suggests by its last one or two words, such as `api`
+    /// and `key` in `stripe_api_key`.
     fn at_end(words: &[String]) -> Option<Kind> {
         let (last, others) = words.split_last()?;
         let previous = others.last().map_or("", String::as_str);
@@ -131,10 +143,12 @@ impl Kind {
         }
     }
 
-    /// Returns whether a value with such a name is a secret. Masking one that is likely to occur in
-    /// unrelated text, such as `1`, `true` or `postgres`, would garble a report.
+    /// Returns whether `value` counts as a secret, given that its name suggests this kind. A secret
+    /// is masked wherever it occurs, so a value that is likely to appear in unrelated text, such as
+    /// `1`, `true` or `postgres`, does not count. Masking it would garble the report.
     pub(super) fn admits(self, value: &str) -> bool {
-        // Unlike `secret`, `topsecret` occurs in no other text.
+        // A plain word is too common to mask, but a compound such as `topsecret` is unlikely to
+        // occur in unrelated text.
         let is_compound = |name: &str| value.len() > name.len() && value.ends_with(name);
         let is_common = is_word(value) && !["password", "secret"].into_iter().any(is_compound);
         if value.len() <= 4 || is_common || is_date(value) || is_placeholder(value) {
@@ -143,7 +157,8 @@ impl Kind {
         let is_number = value.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         match self {
             Kind::Credential => !is_number || value.len() > 6,
-            // A fencing token can be a time in milliseconds.
+            // A number with up to 13 digits may be a fencing token, which can be a time in
+            // milliseconds, and is not a secret.
             Kind::Token | Kind::KeyColumn if is_number => value.len() > 13,
             Kind::Token => value.len() >= 8 && !is_label(value),
             Kind::Key => Kind::KeyColumn.admits(value) || Kind::Mention.admits(value),
@@ -220,7 +235,8 @@ fn starts_with_form(value: &str, form: &str, is_digit: fn(&u8) -> bool) -> bool 
     value.len() >= form.len() && value.bytes().zip(form.bytes()).all(fits)
 }
 
-/// Returns whether a value only stands for another, as `$API_KEY` and `{token}` do, or is a mask.
+/// Returns whether a value is a reference to a variable, such as `$API_KEY` or `{token}`, or has
+/// already been masked.
 fn is_placeholder(value: &str) -> bool {
     let is_name = |name: &str| {
         name.bytes()

@@ -20,7 +20,8 @@ impl Secrets {
     /// Adds the secrets in the body of a response.
     pub fn add_response(&mut self, body: &str) {
         for (kind, value) in fields(body) {
-            // A response often has a message about a field under the name of that field.
+            // A value with a space is probably a validation message, as in
+            // `{"password": "This field is required."}`, and not a secret.
             self.add_data(kind.filter(|_| !value.contains(' ')), &value);
         }
     }
@@ -29,7 +30,7 @@ impl Secrets {
     pub fn add_header(&mut self, name: &str, value: &str) {
         let cookies = match name.to_ascii_lowercase().as_str() {
             "cookie" => usize::MAX,
-            // The rest are attributes, such as its path.
+            // Only the first pair is a cookie. The others are its attributes, such as `Path`.
             "set-cookie" => 1,
             _ => return self.add_data(Kind::of(name), value),
         };
@@ -87,7 +88,9 @@ fn multipart_field(part: &str) -> Option<Field> {
     Some((Kind::of(name), value.to_owned()))
 }
 
-/// Returns the strings and numbers of a JSON object or array whose own name suggests `kind`.
+/// Returns all strings and numbers in a JSON object or array, each with the kind of secret that its
+/// key suggests. `kind` is what the name of the whole document suggests, such as the name of its
+/// column. Returns `None` if `text` is not such a document.
 pub(super) fn json_fields(kind: Option<Kind>, text: &str) -> Option<Vec<Field>> {
     if !text.trim_start().starts_with(['{', '[']) {
         return None;
@@ -101,7 +104,8 @@ pub(super) fn json_fields(kind: Option<Kind>, text: &str) -> Option<Vec<Field>> 
             Value::Number(number) => fields.push((kind, number.to_string())),
             Value::Array(items) => pending.extend(items.iter().map(|item| (kind, parent, item))),
             Value::Object(members) => pending.extend(members.iter().map(|(name, member)| {
-                // A member is named as if the name of its object came first.
+                // The key of the enclosing object counts as part of a member's name, so the `value`
+                // in `{"token": {"value": "x"}}` is a token.
                 let mention = Kind::of(&format!("{parent} {name}")).and(kind);
                 let own = Kind::of(name).max(Kind::of_column(parent, name));
                 (

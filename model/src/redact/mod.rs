@@ -32,7 +32,8 @@ pub const MASK: &str = "***";
 /// The minimum length of a secret, in bytes. Masking shorter values would mangle ordinary text.
 const MIN_SECRET_LEN: usize = 4;
 
-/// How often a command or a document can be nested in another and still be examined.
+/// The maximum depth to which nested values are searched for secrets, such as a shell command
+/// inside an argument, or JSON inside a JSON string.
 const MAX_NESTING: usize = 3;
 
 static KNOWN: LazyLock<RwLock<Arc<Secrets>>> = LazyLock::new(|| {
@@ -51,13 +52,15 @@ pub fn known() -> Arc<Secrets> {
     Arc::clone(&KNOWN.read().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Adds to the [`known`] secrets. `add` must not call [`known`] or [`mask`], which would wait for it.
+/// Lets `add` extend the [`known`] secrets of this process. It runs under a write lock, so it must
+/// not call [`known`] or [`mask`], which would deadlock.
 pub fn remember(add: impl FnOnce(&mut Secrets)) {
     let mut known = KNOWN.write().unwrap_or_else(PoisonError::into_inner);
     add(Arc::make_mut(&mut known));
 }
 
-/// Returns `text` with the [`known`] secrets masked, and those that it reveals by itself.
+/// Returns `text` with its secrets masked. These are the [`known`] secrets, and any that are
+/// recognizable from their context or form, such as the password in a URL.
 pub fn mask(text: &str) -> String {
     known().mask(text)
 }
@@ -66,7 +69,9 @@ pub fn mask(text: &str) -> String {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
     values: Values,
-    /// The passwords that may be ordinary words, each within the text that must surround it.
+    /// The passwords that are masked only in a certain context, because they may be ordinary words.
+    /// Each entry is the text to look for, such as `--password postgres`, and the byte range of the
+    /// password within it.
     phrases: Vec<(String, Range<usize>)>,
 }
 
@@ -79,8 +84,9 @@ pub struct Occurrence {
 }
 
 impl Occurrence {
-    /// Returns the text to show instead: [`MASK`], followed by a short checksum if the secret is data
-    /// that a reader may have to tell from other data.
+    /// Returns the text to show in place of the secret. That is [`MASK`], followed by a short
+    /// checksum if the secret is application data, such as a token in a row. The checksum lets the
+    /// reader of a report see whether two masked values are the same.
     pub fn replacement(&self) -> String {
         match self.tag {
             None => MASK.to_owned(),
@@ -90,10 +96,12 @@ impl Occurrence {
     }
 }
 
-/// A checksum that is too short to reveal its secret.
+/// A checksum that is shown after a mask, so that different secrets can be told apart. It is too
+/// short to reveal the secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tag {
-    /// That of a value which could be guessed, and for which 16 bits would confirm a guess.
+    /// An 8-bit checksum, for a secret of fewer than 16 bytes. Such a secret might be guessed, and
+    /// a 16-bit checksum would be enough to confirm a guess.
     Short(u8),
     Long(u16),
 }
@@ -131,7 +139,8 @@ impl Secrets {
     pub fn with(mut self, value: &str) -> Secrets {
         if value.len() >= MIN_SECRET_LEN {
             self.values.insert(value, None);
-            // Without its quotes and spaces, it may be too short for the index.
+            // The index ignores quotes and surrounding spaces, and drops a value that is too short
+            // without them. Also register the exact text, so that it is masked in any case.
             self.add_phrase("", value, "");
         }
         self
@@ -146,9 +155,11 @@ impl Secrets {
         passwords.fold(self, |secrets, range| secrets.with(&connection[range]))
     }
 
-    /// Adds the secrets that any text, such as a file, reveals by itself. Unlike
-    /// [`Secrets::with_connection_string`], it skips those that could be ordinary words or numbers,
-    /// such as `postgres`. They are masked only where their context identifies them.
+    /// Adds the secrets that are recognizable in `text` from their context or form, such as the
+    /// password in a URL in a configuration file. They are then masked wherever they occur.
+    ///
+    /// Unlike [`Secrets::with_connection_string`], this skips values that could be ordinary words
+    /// or numbers, such as `postgres`. Those are masked only where their context identifies them.
     pub fn add_text(&mut self, text: &str) {
         for range in evident(text) {
             if Kind::Credential.admits(&text[range.clone()]) {
@@ -198,7 +209,8 @@ impl Secrets {
                 self.add_words(&parts, nesting);
             }
             let header = || word.split_once(": ").filter(|(name, _)| is_name(name));
-            // A command can start with an assignment, which ends with its first word.
+            // In a command such as `API_KEY=x node app.js`, the value ends with the first word, and
+            // the recursive call above has handled it.
             let is_assigned = |name: &str| is_name(name) && (!is_command || name.starts_with('-'));
             if let Some((name, value)) = word.split_once('=').filter(|(name, _)| is_assigned(name))
             {
@@ -210,8 +222,9 @@ impl Secrets {
         }
     }
 
-    /// Adds a value that an application handles. It gets a tag, because a finding can be about which of
-    /// two such values was stored.
+    /// Adds a value from the application's data, such as a column or a field of a request, if it is
+    /// or contains a secret. Its mask includes a checksum, because a race may be about which of two
+    /// such values was stored.
     fn add_data(&mut self, kind: Option<Kind>, value: &str) {
         self.add(kind, value, |value| Some(Tag::of(value)), MAX_NESTING);
     }
@@ -230,7 +243,8 @@ impl Secrets {
                 }
                 return;
             }
-            // A key with a space is a phrase, such as the key of a translation.
+            // Look for a value such as `Bearer TOKEN`, but not in a column named `key`. A value
+            // with a space is ordinary text there, such as the key of a translation.
             let may_have_scheme = kind.is_some_and(|kind| kind != Kind::KeyColumn);
             if may_have_scheme && let Some((scheme, credential)) = value.split_once(' ') {
                 self.add_credential(scheme, credential, tag);
@@ -241,7 +255,8 @@ impl Secrets {
         if is_secret || evident.first() == Some(&(0..value.len())) {
             self.values.insert(value, tag(value));
         }
-        // A call shows only the path of a secret URL, such as that of a webhook.
+        // Reports show only the path of an outgoing HTTP call. For a secret URL, such as that of a
+        // webhook, the last segment must therefore be masked by itself too.
         if let Some((_, last)) = value
             .rsplit_once('/')
             .filter(|_| is_secret && value.contains("://"))
@@ -315,12 +330,15 @@ impl Secrets {
     }
 }
 
-/// Chooses the tag of a value.
+/// A function that returns the checksum to show after the mask of a secret, or `None` for a plain
+/// mask.
 type Tagger = fn(&str) -> Option<Tag>;
 
-/// Returns the byte ranges of the secrets that `text` reveals by itself, in order and without overlaps.
+/// Returns the byte ranges of the secrets that are recognizable in `text` from their context or
+/// form alone, as in `password=x`. The ranges are in order and do not overlap.
 fn evident(text: &str) -> Vec<Range<usize>> {
-    // Most values of a database are numbers, times or single words.
+    // This is a fast path for numbers, times and single words, which make up most values in a
+    // database and cannot match any pattern.
     let is_letter = |b: u8| b.is_ascii_alphabetic();
     if !text.bytes().any(is_letter) || text.bytes().all(is_letter) && text.len() < MIN_KEY_LEN {
         return Vec::new();
@@ -331,7 +349,8 @@ fn evident(text: &str) -> Vec<Range<usize>> {
     merge(ranges)
 }
 
-/// Returns whether `text` is the replacement of a secret. Masking it again would remove its tag.
+/// Returns whether `text` is an already masked secret, such as `***` or `***3f`. Masking it again
+/// would remove its checksum.
 fn is_mask(text: &str) -> bool {
     let tag = text.strip_prefix(MASK);
     tag.is_some_and(|tag| tag.len() <= 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))

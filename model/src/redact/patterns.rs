@@ -1,7 +1,8 @@
-//! The contexts that identify a password. Where text is ambiguous, the rules mask too much, except
-//! that SQL without a literal password stays readable.
+//! Finds passwords by the text around them, as in `postgres://user:password@host` or
+//! `password=value`. In ambiguous cases, the rules prefer to mask too much. The exception is SQL
+//! without a literal password, such as `SET password = $1`, which stays readable.
 //!
-//! The text can be hostile, so every rule takes linear time.
+//! The text may come from an attacker, so every rule takes linear time.
 
 use std::ops::Range;
 
@@ -11,7 +12,8 @@ use super::definition::{Kind, PASSWORDS};
 /// `new Sequelize(database, user, password)` and `mysqli_connect(host, user, password)`.
 const CONNECTORS: [&str; 5] = ["connect(", "connection(", "sequelize(", "mysqli(", "pdo("];
 
-/// How many bytes of the arguments of such a function are examined.
+/// How many bytes of the arguments of a connection function (see [`CONNECTORS`]) are searched for a
+/// password.
 const MAX_ARGUMENTS_LEN: usize = 400;
 
 /// The SQL keywords after which `password = x` refers to a column.
@@ -59,15 +61,18 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
     }
     for (at, name) in CONNECTORS.iter().flat_map(|name| lower.match_indices(name)) {
         let start = at + name.len();
-        // Its first argument is the connection.
+        // The password is the third argument, except in `mysqli_real_connect`, which takes the
+        // connection handle as an additional first argument.
         let position = 2 + usize::from(lower[..start].ends_with("mysqli_real_connect("));
         found.extend(positional_password(text, start, position));
     }
     super::merge(found)
 }
 
-/// Returns whether `pass` at `key` names the password `value`, as in `$pass = 'x'`. The word has other
-/// meanings, so it must be a whole part of a name to which a string is assigned.
+/// Returns whether the word `pass` at the range `key` names a password, whose value is at the range
+/// `value`, as in `$pass = 'x'`. The word has other meanings, so two conditions apply. It must be a
+/// separate part of the name, as in `DB_PASS` or `dbPass` but not `bypass`, and a quoted string
+/// must be assigned to it.
 fn is_pass(text: &str, key: &Range<usize>, value: &Range<usize>) -> bool {
     let before = &text[..key.start];
     let is_part = !before.ends_with(char::is_alphabetic)
@@ -77,8 +82,10 @@ fn is_pass(text: &str, key: &Range<usize>, value: &Range<usize>) -> bool {
     is_part && between.contains(['=', ':']) && between.ends_with(['\'', '"'])
 }
 
-/// Returns the string in the argument with index `position` of the list that begins at `start`. It may
-/// be a default, as in `env.DB_PASS || 'x'`. An argument that has a name is no password by position.
+/// Returns the range of the string literal in the argument with the zero-based index `position`, in
+/// the argument list that begins at byte `start`. The literal may be a fallback, as in
+/// `env.DB_PASS || 'x'`. Returns `None` if a keyword argument comes first, as in `host='h'`,
+/// because positions then say nothing about which argument is the password.
 fn positional_password(text: &str, start: usize, position: usize) -> Option<Range<usize>> {
     let text = &text[..text.floor_char_boundary(start + MAX_ARGUMENTS_LEN)];
     let mut at = start;
@@ -109,8 +116,11 @@ fn positional_password(text: &str, start: usize, position: usize) -> Option<Rang
     None
 }
 
-/// Returns the password of a whole argument, between the text that precedes and follows it when the
-/// command is printed. A URL may lack its scheme here.
+/// Finds a password in one command-line argument, which follows the argument `previous`. It
+/// recognizes `--password x`, `--password=x`, and `user:x@host` with or without a URL scheme.
+///
+/// Returns the text that precedes the password when the command is printed, the password, and the
+/// text that follows it. An example is `(":", "x", "@")`.
 pub(super) fn in_argument<'a>(
     previous: &str,
     argument: &'a str,

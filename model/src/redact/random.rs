@@ -38,10 +38,12 @@ const COMMON_SUCCESSORS: [&str; 26] = [
 /// The minimum length of random text, in bytes.
 const MIN_LEN: usize = 8;
 
-/// The minimum number of unusual pairs in random text. A short name such as `myAppUrl` can have three.
+/// The minimum number of adjacent character pairs that are unusual in English words for a text to
+/// count as random. A short name such as `myAppUrl` can have three.
 const MIN_UNUSUAL_PAIRS: usize = 4;
 
-/// The length from which text is no name unless separators or capital letters divide it into words.
+/// The length from which an alphanumeric text counts as random if it has no separators and no mixed
+/// case. A name of this length would be divided into words.
 const MIN_UNDIVIDED_LEN: usize = 24;
 
 /// Returns whether a value looks random, or has a random part, as `invitation_x7Kq2mZp` does. A sentence, an
@@ -68,8 +70,9 @@ fn is_long_and_undivided(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric())
 }
 
-/// Returns whether more than a third of the pairs would be unusual within a word. Two digits, or a pair with
-/// a separator, occur in both kinds of text and are not counted.
+/// Returns whether more than a third of the pairs of adjacent characters, and at least
+/// [`MIN_UNUSUAL_PAIRS`], would be unusual in an English word. Pairs of two digits and pairs with a
+/// separator are not counted, because they occur in names and in random text alike.
 fn has_many_unusual_pairs(text: &str) -> bool {
     let pairs = text.as_bytes().windows(2).filter(|pair| {
         pair.iter().all(u8::is_ascii_alphanumeric) && !pair.iter().all(u8::is_ascii_digit)

@@ -1,5 +1,6 @@
-//! The secrets that text reveals by itself: values that follow the name of a secret, and those of a
-//! well-known form. The text can be hostile, so every rule takes linear time.
+//! Finds the secrets that are recognizable without knowing them in advance: values that follow the
+//! name of a secret, as in `api_key=x`, and values with a well-known form, such as JSON Web Tokens.
+//! The text may come from an attacker, so every rule takes linear time.
 
 use std::ops::Range;
 
@@ -14,7 +15,8 @@ const KEY_PREFIXES: &str = "eyJ AIza AKIA ASIA SG. gho_ ghp_ ghs_ github_pat_ gl
 const HASH_PREFIXES: &str = "$2a$ $2b$ $2y$ $argon2 $pbkdf2 $scrypt$ SCRAM-SHA-256$ argon2$ \
     bcrypt_sha256$ pbkdf2: pbkdf2_sha scrypt$ scrypt:";
 
-/// The length from which a word with such a start is a key or a hash.
+/// The minimum length at which a word that starts with one of the [`KEY_PREFIXES`] or
+/// [`HASH_PREFIXES`] counts as a secret.
 pub(super) const MIN_KEY_LEN: usize = 20;
 
 /// The schemes of the header `Authorization` (RFC 9110, section 11.4).
@@ -56,7 +58,8 @@ fn is_token_char(c: char) -> bool {
     is_key_char(c) || "+/=~%|".contains(c)
 }
 
-/// Returns the characters from `start` on that `is_member` accepts, without closing punctuation.
+/// Returns the range of the consecutive characters from byte `start` on for which `is_member` is
+/// true, without any trailing `.`, `,` or `:`.
 fn run(text: &str, start: usize, is_member: impl Fn(char) -> bool) -> Range<usize> {
     let rest = &text[start..];
     let word = &rest[..rest.find(|c| !is_member(c)).unwrap_or(rest.len())];
@@ -86,8 +89,8 @@ fn find_words(
     }
 }
 
-/// Returns each line of the private keys in PEM format (RFC 7468), so that masking keeps the numbers
-/// of the lines.
+/// Returns the ranges of the private keys in PEM format (RFC 7468). Each line of a key has its own
+/// range, so that masking preserves the line breaks, and thus the line numbers of the text.
 fn private_keys(text: &str) -> Vec<Range<usize>> {
     let mut found = Vec::new();
     for (at, label) in text.match_indices("PRIVATE KEY-----") {

@@ -151,7 +151,8 @@ impl Secrets {
             } else if let Some(kind) = kind(left) {
                 let operand = operand(&rest[1..]);
                 at += operand.len();
-                // The conditions of a `CASE` concern other columns.
+                // In `token = CASE WHEN id = 1 THEN 'x' END`, only the results are values of the
+                // secret column. Skip the conditions, which concern other columns.
                 for part in operand.split(|token| token.is("then")) {
                     let result = part
                         .split(|token| token.is("when") || token.is("where"))

@@ -316,7 +316,8 @@ fn the_elements_of_xml_are_fields() {
     assert_eq!(Secrets::none().mask(&text), text.replace(SECRET, MASK));
 }
 
-/// Returns the secrets that are known after `value` has been seen in a column `key`, once for each way to see it.
+/// Returns four sets of secrets, each of which has seen `value` in a column named `key` in a
+/// different way: as a single value, in a row, in an `INSERT`, and in a `WHERE` clause.
 fn with_key(table: &str, value: &str) -> [Secrets; 4] {
     let row = [Value::text(value)];
     let mut all: [Secrets; 4] = Default::default();

@@ -28,11 +28,14 @@ type Edge = [u8; MIN_SECRET_LEN];
 pub(super) struct Values {
     /// The secrets as they were given.
     originals: BTreeMap<String, Option<Tag>>,
-    /// Their folded spellings.
+    /// The encodings in which each secret is searched for, such as plain, hexadecimal and Base64.
+    /// Each is normalized as a [`Folded`] text.
     spellings: BTreeMap<Arc<[u8]>, Option<Tag>>,
-    /// The first bytes of the spellings, which rule out most positions of a text quickly.
+    /// The first few bytes of each entry in `spellings`. They quickly rule out most positions of a
+    /// text as the start of a secret.
     starts: BTreeSet<Edge>,
-    /// The spellings by their last bytes.
+    /// The entries of `spellings`, indexed by their last few bytes. They are used to find the end
+    /// of a secret whose start has been replaced by an ellipsis.
     ends: BTreeMap<Edge, Vec<Arc<[u8]>>>,
 }
 
@@ -41,7 +44,8 @@ impl Values {
         self.originals.len()
     }
 
-    /// Adds a secret. Once it has a tag, it keeps it.
+    /// Adds a secret in all its encodings. `tag` is the checksum to show after its mask. If the
+    /// secret already has a checksum, adding it again without one does not remove that.
     pub(super) fn insert(&mut self, value: &str, tag: Option<Tag>) {
         if self.originals.get(value).is_some_and(|known| *known >= tag) {
             return;
@@ -56,7 +60,8 @@ impl Values {
             return;
         }
         self.insert_spelling(Folded::verbatim(&hex::encode(value)), tag);
-        // Within longer data, such as `user:password`, a value has one of three encodings.
+        // Base64 encodes groups of three bytes. Inside longer data, such as `user:password`, a
+        // value therefore has one of three encodings, depending on its offset.
         for skipped in 0..3 {
             let bytes = &value.as_bytes()[skipped..];
             let encoded = STANDARD_NO_PAD.encode(&bytes[..bytes.len() / 3 * 3]);
@@ -86,7 +91,8 @@ impl Values {
         if self.spellings.is_empty() {
             return Vec::new();
         }
-        // What looks like an escape may be none, as in `LIKE '%4f9a'`.
+        // Search the text both as it is and with its escapes decoded. Something that looks like an
+        // escape may not be one, as in `LIKE '%4f9a'`.
         let mut found = self.find_in(&Folded::verbatim(text));
         if text.contains(['%', '\\', '&']) {
             found.extend(self.find_in(&Folded::decoded(text)));
@@ -123,7 +129,7 @@ impl Values {
         found
     }
 
-    /// Returns the length and the tag of the longest secret with which `text` starts.
+    /// Returns the length and the checksum of the longest secret that is a prefix of `text`.
     fn whole(&self, mut text: &[u8]) -> Option<(usize, Option<Tag>)> {
         loop {
             let bounds = (Bound::Unbounded, Bound::Included(text));
@@ -140,7 +146,8 @@ impl Values {
         }
     }
 
-    /// Returns the length of `text` and a tag, if a secret starts with it.
+    /// If `text` is the beginning of a secret, as in a value that a report has truncated, returns
+    /// the length of `text` and the checksum to show for it.
     fn head(&self, text: &[u8]) -> Option<(usize, Option<Tag>)> {
         let bounds = (Bound::Included(text), Bound::Unbounded);
         let mut following = self.spellings.range::<[u8], _>(bounds);
@@ -150,12 +157,14 @@ impl Values {
                 .filter(|(known, _)| known.starts_with(text))
         };
         let (_, tag) = next()?;
-        // A start that several secrets share identifies none of them.
+        // If several secrets begin with this text, it is unknown which one it is, so show no
+        // checksum.
         let is_ambiguous = next().is_some_and(|(_, other)| other != tag);
         Some((text.len(), tag.filter(|_| !is_ambiguous)))
     }
 
-    /// Returns the length of the longest end of a secret with which `text` starts, and no tag.
+    /// Returns the length of the longest prefix of `text` that is the end of some secret, as in a
+    /// value whose beginning has been cut off. The checksum in the result is always `None`.
     fn tail(&self, text: &[u8]) -> Option<(usize, Option<Tag>)> {
         let is_tail = |len: &usize| {
             let candidates = self.ends.get(&text[len - MIN_SECRET_LEN..*len]);
@@ -180,7 +189,7 @@ fn other_spelling_of_uuid(value: &str) -> Option<String> {
     })
 }
 
-/// Returns the range of the mark at `at`, if it says that text was left out.
+/// Returns the range of the ellipsis (`…` or `...`) that starts at byte `at`, if there is one.
 fn ellipsis(text: &[u8], at: usize) -> Option<Range<usize>> {
     let marks = ["…", "...", " ..."];
     let mark = marks
@@ -189,12 +198,13 @@ fn ellipsis(text: &[u8], at: usize) -> Option<Range<usize>> {
     Some(at..at + mark.len())
 }
 
-/// Text in lowercase, without quotes and backslashes, and with one space for each run of whitespace
-/// and `+`.
+/// Text that has been normalized so that differences in quoting and escaping disappear. It is in
+/// lowercase, has no quotes or backslashes, and has one space for each sequence of whitespace and
+/// `+`.
 #[derive(Default)]
 struct Folded {
     bytes: Vec<u8>,
-    /// The part of the original text that each byte stands for.
+    /// For each byte of the normalized text, the byte range of the original text that it came from.
     sources: Vec<Range<usize>>,
 }
 
@@ -207,7 +217,8 @@ impl Folded {
         folded
     }
 
-    /// Also decodes the escapes of URLs, JSON and HTML.
+    /// Normalizes `text` like [`Folded::verbatim`], but first decodes the escapes of URLs, JSON and
+    /// HTML.
     fn decoded(text: &str) -> Folded {
         let mut folded = Folded::default();
         let mut at = 0;

@@ -189,8 +189,9 @@ impl ProgramTracker {
             }
             ProgramTracker::Program(depth) if is(first_word, &["BEGIN", "CASE"]) => *depth += 1,
             ProgramTracker::Program(depth) if is(first_word, &["END"]) => {
-                // `IF` and loops do not increase the depth, because their `;` is inside a block as
-                // well.
+                // `IF` and loops did not increase the depth, so their `END` must not decrease it.
+                // They are inside a `BEGIN` block, which already keeps their semicolons from ending
+                // the statement.
                 match word(rest[first_word.len()..].trim_start()) {
                     next if is(next, &["IF", "LOOP", "WHILE", "REPEAT"]) => {}
                     // Subtract two, because the following `CASE` increments the depth again.
@@ -313,8 +314,9 @@ pub fn names_clock(word: &str) -> bool {
     NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
 }
 
-/// Returns the keywords and names of a statement. Constants are omitted, and so are names with a
-/// digit, because programs generate those of savepoints, cursors and prepared statements.
+/// Returns the keywords and names of a statement, joined by spaces, so that statements which differ
+/// only in their values give the same result. Constants are omitted. So are names that contain a
+/// digit, because programs generate such names for savepoints, cursors and prepared statements.
 pub fn shape(sql: &str, dialect: Dialect) -> String {
     let quote = if dialect == Dialect::Postgres {
         '"'
@@ -326,7 +328,8 @@ pub fn shape(sql: &str, dialect: Dialect) -> String {
         if token.starts_with(quote) {
             words.push(token);
         } else if token.starts_with(is_in_word) {
-            // A generated alias must not take the name of its column with it.
+            // Split a qualified name such as `t1.balance`, so that dropping the generated alias
+            // `t1` below keeps `balance`.
             words.extend(token.split('.'));
         }
     }

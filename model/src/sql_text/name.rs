@@ -1,6 +1,7 @@
 //! Compares the names in a statement with those in a catalog.
 
-/// Returns the form in which names are looked up. Names that a server may equate have the same one.
+/// Normalizes an SQL identifier for comparison, by converting it to lowercase and truncating it to
+/// 63 bytes. Two names that a server may treat as equal have the same result.
 pub fn fold(name: &str) -> String {
     /// PostgreSQL truncates longer names (manual, "Identifiers and Key Words").
     const MAX_NAME_BYTES: usize = 63;
@@ -12,13 +13,15 @@ pub fn fold(name: &str) -> String {
     kept.flat_map(|(_, c)| c.to_lowercase()).collect()
 }
 
-/// Returns whether the name of a table, which may have a schema, can stand for a [folded](fold) one.
+/// Returns whether the table name `name`, with or without its schema prefix, equals `folded` after
+/// [normalization](fold). For example, `public.Job` matches both `job` and `public.job`.
 pub fn is_named(name: &str, folded: &str) -> bool {
     let starts = name.match_indices('.').map(|(at, _)| at + 1);
     starts.chain([0]).any(|at| fold(&name[at..]) == folded)
 }
 
-/// A table as a statement names it. Both parts are unquoted and [folded](fold).
+/// The name of a table as it appears in a statement. Both parts are without quotes and have been
+/// [normalized](fold) to lowercase.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableName {
     /// The schema, or on MySQL the database, if the statement gives one.

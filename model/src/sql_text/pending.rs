@@ -16,8 +16,9 @@ impl<T> PendingWrites<T> {
         self.writes.push(write);
     }
 
-    /// Records a statement that has succeeded with the command tag `tag`, and returns the writes that it has
-    /// committed. A savepoint that has not been recorded is taken to precede all writes.
+    /// Applies a successful transaction control statement, such as `COMMIT` or `ROLLBACK TO`, whose
+    /// command tag is `tag`. Returns the writes that it has committed, if any. A savepoint that was
+    /// never recorded is assumed to precede all writes.
     pub fn apply(&mut self, control: TransactionControl, tag: &str) -> Vec<T> {
         let position = |name| {
             self.savepoints

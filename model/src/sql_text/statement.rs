@@ -14,9 +14,9 @@ use crate::Dialect;
 pub struct Statement<'a> {
     sql: &'a str,
     dialect: Dialect,
-    /// Never empty.
+    /// The tokens of the statement, of which there is always at least one.
     tokens: Vec<Token>,
-    /// The place of each token.
+    /// The byte range and the nesting depth of each token, in the order of `tokens`.
     places: Vec<Place>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Statement<'a> {
         "where",
     ];
 
-    /// Returns `None` unless `sql` is exactly one statement.
+    /// Splits `sql` into tokens. Returns `None` unless it is exactly one statement.
     pub fn parse(sql: &'a str, dialect: Dialect) -> Option<Statement<'a>> {
         let mut batch = Statement::batch(sql, dialect);
         batch.next().filter(|_| batch.next().is_none())
@@ -87,7 +87,8 @@ impl<'a> Statement<'a> {
         })
     }
 
-    /// Returns the text that it was read from, with the comments and the other statements.
+    /// Returns the whole SQL text that the statement was read from, including comments and any
+    /// other statements of the same batch.
     pub fn source(&self) -> &'a str {
         self.sql
     }
@@ -111,7 +112,8 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Returns some tokens as written, with what is between them.
+    /// Returns the source text of a range of tokens, including the whitespace and comments between
+    /// them.
     pub fn text(&self, positions: Range<usize>) -> &'a str {
         &self.sql[self.bytes(positions)]
     }
@@ -152,7 +154,8 @@ impl<'a> Statement<'a> {
         self.tokens.get(at) == Some(&Symbol(symbol))
     }
 
-    /// Returns the word at a position, unless it continues a qualified name.
+    /// Returns the unquoted word at a token position, in lowercase. Returns `None` for any other
+    /// token, and for a word after a dot, such as `order` in `t.order`, which cannot be a keyword.
     pub fn keyword(&self, at: usize) -> Option<&str> {
         let word = self.tokens.get(at)?.word()?;
         let is_qualified = self.sql[..self.places[at].bytes.start].ends_with('.');
@@ -182,8 +185,9 @@ impl<'a> Statement<'a> {
         (from..self.tokens.len()).find(|at| self.depth(*at) == 0 && self.is(*at, keywords))
     }
 
-    /// Returns the position at which a clause that contains `from` ends: that of the first of `keywords`
-    /// inside the same parentheses, or else of the one that closes them, or else the end of the statement.
+    /// Returns the token position at which the clause that contains the position `from` ends. That
+    /// is the next of `keywords` at the same nesting depth, the parenthesis that closes the
+    /// enclosing group, or the end of the statement, whichever comes first.
     pub fn clause_end(&self, from: usize, keywords: &[&str]) -> usize {
         let depth = self.depth(from);
         let ends = |at: &usize| {
@@ -193,7 +197,8 @@ impl<'a> Statement<'a> {
         (from..end).find(ends).unwrap_or(end)
     }
 
-    /// Returns the positions from `from` on that are directly inside the same parentheses as it.
+    /// Returns the token positions from `from` to the end of the enclosing parentheses, skipping
+    /// the contents of any nested parentheses.
     pub(super) fn siblings(&self, from: usize) -> impl Iterator<Item = usize> {
         let depth = self.depth(from);
         (from..self.tokens.len())
@@ -312,12 +317,14 @@ impl<'a> Statement<'a> {
         self.has_phrase(&["skip", "locked"])
     }
 
-    /// Iterates over the names that can be calls of a function, without their schemas, each with the
-    /// position of its first argument. Keywords before a parenthesis, such as `in`, are among them.
+    /// Iterates over the possible function calls, which are the names that are followed by `(`.
+    /// Each item is the name without its schema, and the token position of the first argument.
+    /// Keywords before a parenthesis, such as `in`, are included too.
     pub fn functions(&self) -> impl Iterator<Item = (&str, usize)> {
         let tokens = self.tokens.iter().enumerate();
         tokens.filter_map(|(at, token)| {
-            // A list of columns follows the target of an `INSERT`.
+            // In `INSERT INTO t (a, b)`, the parenthesis starts a list of columns, so `t` is not a
+            // function.
             let is_call = self.is_symbol(at + 1, '(') && !(at > 0 && self.is(at - 1, &["into"]));
             Some((token.name().filter(|_| is_call)?, at + 2))
         })
@@ -343,8 +350,10 @@ impl<'a> Statement<'a> {
         })
     }
 
-    /// Returns whether it names `table`, and selects `column` or `*`, or returns them without having
-    /// assigned the column. The table is an unquoted `name` or `schema.name`.
+    /// Returns whether the statement reads `column` of `table`, judging by its tokens. It must
+    /// mention the table, and have the column or `*` in a select list. A `RETURNING` list counts
+    /// too, unless the column is mentioned before it, as when the statement assigns the column.
+    /// `table` is an unquoted `name` or `schema.name`.
     pub fn selects(&self, table: &str, column: &str) -> bool {
         let table = table.rsplit('.').next().unwrap_or_default();
         let mut has_table = false;
@@ -406,7 +415,8 @@ impl<'a> Statement<'a> {
         bodies.any(|body| Statement::batch(&body, self.dialect).any(has_change))
     }
 
-    /// Returns what the statement asks of its transaction, if it is one of the commands for that.
+    /// Returns the transaction control command that this statement is, such as `BEGIN`, `COMMIT` or
+    /// `SAVEPOINT`, or `None` for any other statement.
     ///
     /// Implicit commits and the commands of a two-phase commit are not recognized.
     pub fn transaction_control(&self) -> Option<TransactionControl> {

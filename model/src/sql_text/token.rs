@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::{is_executable_comment, skip_quoted_or_comment, unquote};
 use crate::Dialect;
 
-/// A lexical unit of SQL. Comments and whitespace have none.
+/// A lexical unit of SQL. Comments and whitespace produce no tokens.
 ///
 /// A qualified name, a decimal number, an operator such as `<=` and a placeholder such as `$1` each
 /// consist of several tokens.
@@ -35,7 +35,8 @@ impl Token {
         self.word() == Some(word)
     }
 
-    /// Returns the name that it is, if it can be one.
+    /// Returns the text of an unquoted word or a quoted name. Returns `None` for a string constant
+    /// or a symbol.
     pub fn name(&self) -> Option<&str> {
         match self {
             Token::Word(name) | Token::Quoted(name) => Some(name),
@@ -53,7 +54,8 @@ pub(super) struct Lexer<'a> {
     dialect: Dialect,
     at: usize,
     is_in_executable_comment: bool,
-    /// Whether the server may read the text so far as other tokens.
+    /// Whether the text so far has a construct that the server may tokenize differently than this
+    /// lexer does: an executable comment, or a Unicode escape such as `U&"..."`.
     is_uncertain: bool,
 }
 
@@ -69,7 +71,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Consumes a token, or something that separates tokens, which starts with `first`.
+    /// Consumes the next token, comment or whitespace character, whose first character is `first`.
+    /// Returns the token, or `None` if what was consumed only separates tokens.
     fn advance(&mut self, first: char) -> Option<Token> {
         let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii();
         let rest = &self.sql[self.at..];
@@ -121,8 +124,9 @@ impl Iterator for Lexer<'_> {
     }
 }
 
-/// Returns the tokens of `sql`, or `None` if it can hide a name: in an executable comment, a
-/// Unicode escape, or bytes that were not UTF-8.
+/// Returns the tokens of `sql`. Returns `None` if the server might see a name that those tokens do
+/// not show, which is possible with an executable comment (`/*! ... */`), a Unicode escape
+/// (`U&"..."`), or bytes that were not valid UTF-8.
 pub fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
     let mut lexer = Lexer::new(sql, 0, dialect);
     let tokens = lexer.by_ref().map(|(token, _)| token).collect();

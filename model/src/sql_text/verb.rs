@@ -76,13 +76,15 @@ impl Verb {
         )
     }
 
-    /// Returns whether the number in the command's tag can be one of written rows.
+    /// Returns whether the count in the command's tag, as in `UPDATE 3`, may be a number of written
+    /// rows. That includes `COPY`, whose tag does not show whether it has read or written.
     pub fn is_write_or_copy(self) -> bool {
         self.is_write() || self == Verb::Copy
     }
 }
 
-/// What a statement asks of its transaction. The names of savepoints are [folded](super::fold).
+/// A command that begins or ends a transaction, or that manages its savepoints. The names of
+/// savepoints are [normalized](super::fold) to lowercase.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TransactionControl {
     /// `BEGIN` or `START TRANSACTION`.

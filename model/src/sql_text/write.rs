@@ -65,7 +65,8 @@ impl Statement<'_> {
         })
     }
 
-    /// Returns the first position from `at` on that is not one of the options before a table.
+    /// Returns the first token position from `at` on that is not a modifier before a table name,
+    /// such as `ONLY`, `LOW_PRIORITY` or `OR IGNORE`.
     pub(super) fn skip_modifiers(&self, mut at: usize) -> usize {
         let modifiers: &[&str] = match self.dialect() {
             Dialect::Postgres => &["only"],
