@@ -78,7 +78,7 @@ impl FindingKind {
             ),
             FindingKind::Stuck => ("stuck", "Blocked forever", true),
             FindingKind::Leak => ("leak", "Left a lock or a transaction open", true),
-            FindingKind::Refused => ("refused", "Check this: refused after the migration", false),
+            FindingKind::Refused => ("refused", "Check this: fails after the migration", false),
             FindingKind::Overwrite => ("overwrite", "May overwrite a newer value", false),
             FindingKind::Differs => ("differs", "Check this: the data differs", false),
             FindingKind::Answer => ("answer", "Check this: the answer differs", false),

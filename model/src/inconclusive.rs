@@ -118,7 +118,7 @@ impl fmt::Display for IncompleteReason {
                 executions,
                 coverage,
             } => {
-                write!(f, "{executions} random executions found nothing")?;
+                write!(f, "{executions} random runs found no violation")?;
                 coverage
                     .as_ref()
                     .map_or(Ok(()), |coverage| write!(f, ": {coverage}"))
@@ -189,9 +189,16 @@ impl fmt::Display for VacuousReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             VacuousReason::NoContention => "no two processes conflicted",
-            VacuousReason::TooFewActive => "fewer than two processes sent a statement",
-            VacuousReason::NoEnd => "no execution finished within the bounds",
-            VacuousReason::NeverHappened(name) => return write!(f, "`{name}` never happened"),
+            VacuousReason::TooFewActive => {
+                "fewer than two processes sent a statement, so nothing could race; make sure that \
+                 each program connects to DATABASE_URL"
+            }
+            VacuousReason::NoEnd => {
+                "no run finished within the bounds, so no final state was checked"
+            }
+            VacuousReason::NeverHappened(name) => {
+                return write!(f, "`{name}` never happened, although it must in some run");
+            }
             VacuousReason::NotExercised(text) => text,
             VacuousReason::NoSerialEnd(name) => {
                 return write!(
@@ -206,7 +213,10 @@ impl fmt::Display for VacuousReason {
                      use `--never-reports` or `at_most = 0`"
                 );
             }
-            VacuousReason::NoRowWritten => "no write ever matched a row",
+            VacuousReason::NoRowWritten => {
+                "no write ever matched a row; make sure that the setup creates the rows that the \
+                 writes look for"
+            }
             VacuousReason::FrozenClock => {
                 "some runs end with a statement that waits for a sleep in SQL or for a server \
                  timeout, but the clock never advances; set `bounds.clock`"

@@ -127,7 +127,7 @@ pub fn rough_duration_text(ms: u64) -> String {
 }
 
 /// Displays the counts on one line, such as `350 jobs, 362 events, 60 crashes, 70 pauses of up to
-/// 1 h; faults fell at 23 of 23 places; 88 writes overlapped`.
+/// 1 h; faults injected at 23 of 23 possible points; 88 writes overlapped with another worker`.
 impl fmt::Display for LiveCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [
@@ -150,9 +150,13 @@ impl fmt::Display for LiveCounts {
         }
         write!(
             f,
-            "; faults fell at {} of {}; {} overlapped",
+            "; faults injected at {} of {}; {} overlapped with another worker",
             self.places_hit.len(),
-            counted(self.places.len() as u64, "place", "places"),
+            counted(
+                self.places.len() as u64,
+                "possible point",
+                "possible points"
+            ),
             counted(self.overlaps, "write", "writes"),
         )
     }
@@ -179,7 +183,8 @@ mod tests {
         all.add(&series(2));
         assert_eq!(
             all.to_string(),
-            "4 jobs, 2 pauses of up to 16 min; faults fell at 2 of 3 places; no writes overlapped"
+            "4 jobs, 2 pauses of up to 16 min; faults injected at 2 of 3 possible points; \
+             no writes overlapped with another worker"
         );
     }
 }

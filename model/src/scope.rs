@@ -246,9 +246,9 @@ impl Scope {
         clauses.push(if allowed.is_empty() {
             "no faults".to_owned()
         } else {
-            format!("in each at most one {}", allowed.join(", "))
+            format!("at most one fault per episode ({})", allowed.join(", "))
         });
-        clauses.extend(may_pause.then(|| "late timers".to_owned()));
+        clauses.extend(may_pause.then(|| "timers may fire late".to_owned()));
         clauses.push(match bounds.preemptions {
             0 => "atomic statements".to_owned(),
             _ => "no preemptions between table locks".to_owned(),
@@ -278,7 +278,7 @@ impl Scope {
             }
             // State this limitation even if the clock never advanced. The search may have found no
             // time to advance to precisely because it considers only deadlines.
-            clauses.push("clock stops around deadlines".to_owned());
+            clauses.push("only times near deadlines explored".to_owned());
         }
         if self.has_timeouts {
             clauses.push("1 server timeout".to_owned());
@@ -354,7 +354,7 @@ impl Scope {
             clauses.push(counted(count, "switch", "switches") + " between processes");
         }
         if self.backend.is_real() && !self.schedules_file_locks {
-            clauses.push("the real server chose among waiters".to_owned());
+            clauses.push("the real server chose which waiting session got a lock".to_owned());
         }
         if self.delayed_purge {
             clauses.push("immediate and delayed purge".to_owned());
@@ -415,7 +415,7 @@ mod tests {
         assert_eq!(
             bounded().to_string(),
             "PostgreSQL 18; 2 copies of withdraw, 1 copy of POST /buy; 1 cancellation; \
-             1 clock advance; clock stops around deadlines; 2 sleeps per process; \
+             1 clock advance; only times near deadlines explored; 2 sleeps per process; \
              3 rounds per process; 2 preemptions; no alternative plans"
         );
     }

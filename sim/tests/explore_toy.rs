@@ -597,7 +597,7 @@ fn a_stopped_random_search_does_not_pass_whatever_its_reason_says() {
     };
     let finished = sample(&mut |_| ControlFlow::Continue(()));
     assert!(finished.is_clean_sample(), "{finished}");
-    let wording = "200 random executions found nothing";
+    let wording = "200 random runs found no violation";
     let stopped = sample(&mut |_| ControlFlow::Break(wording.to_owned()));
     assert_eq!(stopped.to_string(), finished.to_string());
     assert!(!stopped.is_clean_sample());

@@ -360,7 +360,10 @@ fn logs_in_with_a_password(client: &Client) -> TestResult {
     let html = format!("--html={}", report.path().display());
     let lines = client.run(&[&ids, &[&html]], &program, 0)?;
     let page = std::fs::read_to_string(report.path())?;
-    assert!(page.contains("the real server chose among waiters") && !page.contains("s3cret"));
+    assert!(
+        page.contains("the real server chose which waiting session got a lock")
+            && !page.contains("s3cret")
+    );
     assert_eq!(lines[0]["orders"], 3);
     assert!(!format!("{lines:?}").contains("s3cret"));
     Ok(())

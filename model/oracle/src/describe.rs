@@ -153,7 +153,8 @@ fn order(line: &Line, others: &[&Line]) -> Option<Remark> {
     let (_, theirs) = atoms.find(|(other, _)| other == place)?;
     let [ours, theirs] = [ours.number()?, theirs.number()?].map(|n| times(n as usize));
     let text = format!(
-        "a new {}.{} comes after the new {} {ours} instead of {theirs}, and a query compares them",
+        "a new value of {}.{} is greater than the new {} {ours} instead of {theirs}, which can \
+         change the result of a query that compares them",
         line.table, cell.column, cell.value
     );
     Some((2, text))
@@ -430,7 +431,8 @@ impl<'a> Difference<'a> {
             return found;
         }
         let text = if has_equal_data {
-            "an answer has a key or a token that is not stored, or that of the wrong row"
+            "a response or an output has a key or a token that is not stored in the database, or \
+             that belongs to the wrong row"
         } else {
             "new rows refer to the wrong keys, or share a generated value"
         };

@@ -25,11 +25,12 @@ impl fmt::Display for SerialFailure<'_> {
             Some(error) if error.is_invalid_sql() => {
                 format!("the setup lacks part of the schema, or the SQL is wrong: {error}")
             }
-            Some(error) => format!("the rows of the setup do not suit a statement: {error}"),
+            Some(error) => format!("a statement fails on the rows of the setup: {error}"),
             None if self.has_sent => {
                 "a bug in the program, or a row missing from the setup".to_owned()
             }
-            None => "it sent no statement, so it cannot start, or does not connect to DATABASE_URL"
+            None => "it sent no SQL statement, so either it fails at startup, or it does not \
+                     connect to the database in DATABASE_URL"
                 .to_owned(),
         };
         write!(

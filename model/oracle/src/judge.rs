@@ -162,8 +162,8 @@ fn overwrite(
         return None;
     }
     let detail = format!(
-        "one reads {}, and overwrites it after another has changed it; an update is lost if the \
-         new value depends on the old one",
+        "a request or process reads {}, and overwrites it after another one has changed it; an \
+         update is lost if the new value depends on the old one",
         names.join(" and ")
     );
     Some(Judgment {

@@ -272,7 +272,8 @@ impl Oracle {
         let is_of_migration = groups.contains(group);
         let detail = if is_of_migration {
             format!(
-                "`{group}` works alone, but after the other processes {how}, even without concurrency"
+                "`{group}` works alone, but when it runs after the other processes, {how}, even \
+                 without concurrency"
             )
         } else {
             format!(

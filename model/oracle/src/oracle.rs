@@ -167,7 +167,8 @@ impl Oracle {
         let runs = || serial.iter().map(|serial| &serial.run).chain(perturbed);
         if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {
             return Err(format!(
-                "cannot ignore `{entry}`: there is no such table or column"
+                "cannot ignore `{entry}`: there is no such table or column; check its spelling, \
+                 and write it as TABLE or TABLE.COLUMN"
             ));
         }
         let splitter = |run: &Run| Splitter {
@@ -524,15 +525,18 @@ impl Oracle {
         };
         let overwritten = list(self.watched.iter().map(Column::subject).collect()).map(|names| {
             format!(
-                "`no race` may miss a lost update of {names}, which the processes overwrite with \
-                 values that differ from run to run"
+                "the check `no race` may miss a lost update of {names}, which the processes \
+                 overwrite with values that differ from run to run"
             )
         });
         let masked = list(self.masks.subjects()).map(|names| {
             format!("not compared, because it varies even without concurrency: {names}")
         });
         let erased = list(self.erased_columns()).map(|names| {
-            format!("not compared: which of the generated values in {names} a row has")
+            format!(
+                "the generated values in {names} were not compared, so a row that refers to the \
+                 wrong key or token there would go unnoticed"
+            )
         });
         overwritten
             .into_iter()

@@ -95,8 +95,9 @@ impl KnownTurn {
 /// no longer sends a `verb` statement to `table`.
 pub fn describe_unwritten(title: &str, verb: Verb, table: &str) -> String {
     format!(
-        "{title} wrote `{table}` with {} in the test, but not when it was sent again; a row may have \
-         expired, or the request may depend on a file or a service, which a race does not reset",
+        "{title} wrote `{table}` with {} in the test, but not when it was sent again, so that \
+         write was not checked; a row may have expired, or the request may depend on a file or a \
+         service whose state is no longer that of the test",
         verb.keyword()
     )
 }

@@ -150,7 +150,10 @@ fn workers_may_divide_the_rows_that_the_first_one_signs_in_a_serial_run() {
     assert_eq!(detail(&oracle, &divided), None);
     assert_eq!(
         oracle.blind_spots(),
-        ["not compared: which of the generated values in `result.name` a row has"]
+        [
+            "the generated values in `result.name` were not compared, so a row that refers to the \
+             wrong key or token there would go unnoticed"
+        ]
     );
 }
 
