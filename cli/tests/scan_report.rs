@@ -579,12 +579,12 @@ fn a_finding_says_how_its_race_came_about() {
 fn a_call_that_fails_is_not_said_to_have_a_status() {
     let mut failed = occurrence(FindingKind::Failed, "invoice", Some((3, "bill")));
     failed.answers = vec!["500".to_owned(), "203".to_owned()];
-    failed.detail = "request-1: call shop.bill: status 500".to_owned();
+    failed.detail = "call-1: call shop.bill: status 500".to_owned();
     let mut call = race(&["call shop.bill"], vec![failed]);
     call.race.basis.is_call = [true, true];
     let scan = scan_of(vec![call]);
     let json = formats::json(&Findings::new(&scan, &Policy::default()), 1);
-    assert!(json.contains("request-1 fails with an unhandled error"));
+    assert!(json.contains("call-1 fails with an unhandled error"));
     assert!(!json.contains("status 500"), "{json}");
 }
 
@@ -668,7 +668,7 @@ fn a_pair_that_departs_from_its_test_has_a_remedy_of_its_own() {
     let scan = scan_of(vec![pair]);
     let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
     assert!(
-        text.contains("remedy: a pair starts from the rows"),
+        text.contains("remedy: both requests of a pair start from the same rows"),
         "{text}"
     );
 }
@@ -758,12 +758,13 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         (
             unreached,
             false,
-            "Not reached: 5 tests and 2 distinct requests",
+            "Not reached: 5 tests, because the time limit of the scan was reached\n    \
+             missing: 2 races of a request against a copy of itself",
         ),
         (skipped_change, false, "every request was skipped"),
         (cut_short, false, "no race ran to its end"),
         (ScanReport::default(), false, "no request was recorded"),
-        (all_ignored, false, "left out every request"),
+        (all_ignored, false, "exclude every request"),
         (
             scan_of(vec![skipped("POST /a")]),
             false,
@@ -782,6 +783,23 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         assert!(!text.contains("No race found"), "{text}");
         assert!(formats::junit(&findings).contains("errors=\"1\""));
         assert_eq!(formats::annotations(&findings)[0].level, "error");
+    }
+}
+
+#[test]
+fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
+    let scan = ScanReport {
+        unreached_tests: Some((12, Reason::OutOfTime)),
+        calls: 1,
+        ..scan_of(vec![race(&["POST /a"], Vec::new())])
+    };
+    let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    for part in [
+        "missing: only additional races, such as pairs of different requests or calls remedy: raise",
+        "Not raced: 3 requests or calls similar to others",
+    ] {
+        assert!(text.contains(part), "{text}");
     }
 }
 

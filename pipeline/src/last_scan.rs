@@ -56,7 +56,7 @@ fn directory(project: &Path) -> Result<PathBuf, Failure> {
     let directory = project.join(DIRECTORY);
     if directory.is_symlink() {
         return Err(Failure::Io(format!(
-            "{} is a symbolic link",
+            "{} is a symbolic link, through which Rowlock does not change files; remove the link",
             directory.display()
         )));
     }

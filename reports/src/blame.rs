@@ -346,14 +346,14 @@ fn answers_differ(answers: &[String], serial: &[String]) -> bool {
     serial.len() == answers.len() && sorted(serial) != sorted(answers)
 }
 
-/// Says what concurrent requests got, as in `INTRODUCTION: 201 and 201. In turns: 201 and 409.`
+/// Says what concurrent requests got, as in `INTRODUCTION: 201 and 201. One after another: 201 and 409.`
 pub(crate) fn short_answers(introduction: &str, answers: &[String], serial: &[String]) -> String {
     let mut text = match answers {
         [] => format!("{introduction}."),
         _ => format!("{introduction}: {}.", join(answers)),
     };
     if answers_differ(answers, serial) {
-        text += &format!(" In turns: {}.", join(serial));
+        text += &format!(" One after another: {}.", join(serial));
     }
     text
 }
@@ -370,9 +370,9 @@ fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bo
     match serial {
         _ if !answers_differ(answers, serial) => String::new(),
         [first, second] if first == second => {
-            format!(" Sent one at a time{order}, both get {first}.")
+            format!(" Sent one after another{order}, both get {first}.")
         }
-        _ => format!(" Sent one at a time{order}, they get {}.", join(serial)),
+        _ => format!(" Sent one after another{order}, they get {}.", join(serial)),
     }
 }
 
@@ -459,11 +459,11 @@ mod tests {
         };
         assert_eq!(
             told("302 302", "302 404"),
-            " Sent one at a time, they get 302 and 404."
+            " Sent one after another, they get 302 and 404."
         );
         assert_eq!(
             told("500 200", "200 200"),
-            " Sent one at a time, both get 200."
+            " Sent one after another, both get 200."
         );
         assert_eq!(told("404 200", "200 404"), "");
         // This serial run lacks a request that gave way.

@@ -10,7 +10,7 @@
 //! 33 |     Redemption.objects.create(coupon=coupon, user=user)
 //!    |     --- act: inserts 1 row
 //!    |
-//!    = POST /coupons/{code}, twice at once: 201 and 201. In turns: 201 and 409.
+//!    = POST /coupons/{code}, twice at once: 201 and 201. One after another: 201 and 409.
 //! ```
 
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ impl Excerpt<'_> {
     }
 
     fn title(&self, options: &RenderOptions) -> Group<'static> {
-        let rule = self.site.rule.name();
+        let rule = self.site.rule.label();
         let start = width(&format!("{}[{rule}]: ", self.level));
         let lines = wrap(&self.message, options.width.saturating_sub(start), 0);
         let lines = Vec::from_iter(lines.iter().map(|line| paint(options.palette.strong, line)));

@@ -80,7 +80,8 @@ impl Rule {
         }
     }
 
-    /// Returns its name in reports, comments and baselines, such as `check-then-insert`.
+    /// Returns the rule's name in `rowlock: ignore[...]` comments, in baselines, and in JSON and
+    /// SARIF, such as `check-then-insert`.
     pub fn name(self) -> &'static str {
         match self {
             Rule::CheckThenInsert => "check-then-insert",
@@ -92,11 +93,21 @@ impl Rule {
             Rule::Outcome(kind) => kind.name(),
         }
     }
+
+    /// Returns the rule as a report prints it for people. This is its [name](Self::name), except
+    /// for the rule `error`, which would give the title `error[error]`. That rule has no source
+    /// line, so users never have to copy it into a comment.
+    pub fn label(self) -> &'static str {
+        match self {
+            Rule::Outcome(FindingKind::Error) => "unhandled-error",
+            _ => self.name(),
+        }
+    }
 }
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        f.write_str(self.label())
     }
 }
 
@@ -344,6 +355,16 @@ pub(crate) mod tests {
             site(BlameKind::StaleRead, Verb::Update, &[]).rule.name(),
             "lost"
         );
+    }
+
+    #[test]
+    fn only_the_rule_of_an_unhandled_error_is_printed_under_another_name() {
+        let rule = Rule::Outcome(FindingKind::Error);
+        assert_eq!(rule.name(), "error");
+        assert_eq!(rule.to_string(), "unhandled-error");
+        for rule in Rule::WITH_LINE {
+            assert_eq!(rule.to_string(), rule.name());
+        }
     }
 
     #[test]

@@ -210,7 +210,7 @@ impl Adaptation {
         let (table, error) = self.omitted().find(|(table, _)| used.contains(*table))?;
         Some(Reason::Obstacle {
             cause: format!(
-                "it uses the table `{table}`, which {database} does not accept as SQLite has it: {error}"
+                "it uses the table `{table}`, which could not be copied from SQLite to {database}: {error}"
             ),
             remedy: Some("run the tests on the database that production uses".to_owned()),
         })
@@ -225,7 +225,7 @@ impl Adaptation {
             (!self.omits(&table) && !self.omits(&target.name)).then(|| {
                 format!(
                     "The races ran without a foreign key from `{table}` to `{}`, which {database} \
-                     refuses: {error}",
+                     rejects: {error}",
                     target.name
                 )
             })

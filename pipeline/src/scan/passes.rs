@@ -28,6 +28,15 @@ use crate::supervise;
 /// With more, the tests run once more for the pairs, which takes time instead of memory.
 const WAITING_REQUESTS_MAX: usize = 64;
 
+// The reasons for which tests run again. Each completes "Running 3 tests again, in order to".
+const TO_RACE: &str = "record and race the requests";
+const TO_RACE_COPIES: &str = "race each distinct request against a copy of itself";
+const TO_RACE_PAIRS: &str = "add the remaining races, such as pairs of different requests";
+const TO_RACE_DEFERRED: &str = "add the remaining races of tests that change files, such as pairs";
+const TO_RETRY: &str = "retry, in the usual order, tests that failed or behaved differently";
+const TO_REPEAT: &str = "repeat the races that had findings";
+const TO_CHECK_INDEX: &str = "check that no test has rows that violate a proposed unique index";
+
 /// Runs the passes of one scan.
 pub(super) struct Scanner<'a> {
     pub(super) suite: &'a mut dyn Suite,
@@ -152,8 +161,9 @@ impl Scanner<'_> {
         let has_all_rows = self.read_indexed_tables(head, &notes, &report, progress)?;
         states.log().withdraw_indexes(&mut report, has_all_rows);
         let unknown = states.unknown(&options.ignore).into_iter();
-        let unknown =
-            unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
+        let unknown = unknown.map(|name| {
+            format!("Not ignored: `{name}` matches no table or column; check its spelling")
+        });
         report
             .notes
             .extend(unknown.chain(states.note_on_hidden_rows()));
@@ -185,10 +195,16 @@ impl Scanner<'_> {
         let options = self.options;
         let _directory = self.suite.enter(version)?;
         let notes = Mutex::new(Notes::default());
+        let aim = if tests.is_some() {
+            "find the requests whose SQL statements the change alters"
+        } else {
+            "find the requests to race"
+        };
         let pass = Pass {
             version,
             tests,
             recorded: None,
+            aim,
         };
         let remarks = self.run(&pass, &|test| {
             let known = version.states.vocabulary();
@@ -212,6 +228,7 @@ impl Scanner<'_> {
         notes: &Notes,
         tests: &[usize],
         is_in_order: bool,
+        aim: &'static str,
         receive: &(dyn Fn(usize, Test, bool) -> bool + Sync),
     ) -> Result<Remarks, Failure> {
         let Some(&last) = tests.iter().max().filter(|_| !supervise::is_interrupted()) else {
@@ -229,6 +246,7 @@ impl Scanner<'_> {
             version,
             tests: Some(order),
             recorded: Some(positions.keys().copied().collect()),
+            aim,
         };
         self.run(&pass, &|mut test| {
             let Some((&name, &at)) = positions.get_key_value(test.origin.name.as_str()) else {
@@ -256,13 +274,14 @@ impl Scanner<'_> {
             self.suite.has_named_tests(),
             self.options.budget().is_some(),
         );
+        let begins_with_copies = plan.iter().any(|(_, depth, _)| *depth == Depth::Copies);
         let mut remarks = Vec::new();
         let Scanner {
             observer,
             protection,
             ..
         } = *self;
-        let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order, may_defer: bool| {
+        let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order, may_defer, aim| {
             scan.begin_pass(order, tests.len());
             let is_in_order = order == Order::AsPlanned;
             let receive = |at, mut test: Test, is_last: bool| {
@@ -285,7 +304,7 @@ impl Scanner<'_> {
                 }
                 goes_on
             };
-            remarks.push(self.record(version, notes, tests, is_in_order, &receive)?);
+            remarks.push(self.record(version, notes, tests, is_in_order, aim, &receive)?);
             scan.drain();
             lock(&progress).is_out_of_time = !scan.has_time();
             Ok::<_, Failure>(())
@@ -297,12 +316,19 @@ impl Scanner<'_> {
                     // Deferring costs a pass, which pays only if other tests still have copies to race.
                     let may_defer =
                         order != Order::AsPlanned && agenda.only.is_none() && tests.len() > 1;
+                    let aim = match (depth, order) {
+                        (Depth::Copies, _) => TO_RACE_COPIES,
+                        (Depth::All, Order::AsPlanned) if begins_with_copies => TO_RACE_PAIRS,
+                        (Depth::All, Order::AsPlanned) => TO_RETRY,
+                        (Depth::All, _) if agenda.only.is_some() => TO_REPEAT,
+                        (Depth::All, _) => TO_RACE,
+                    };
                     if scan.has_time() {
-                        run_pass(scan, &tests, depth, order, may_defer)?;
+                        run_pass(scan, &tests, depth, order, may_defer, aim)?;
                     }
                     let deferred = std::mem::take(&mut lock(&progress).deferred);
                     if scan.has_time() {
-                        run_pass(scan, &deferred, depth, order, false)?;
+                        run_pass(scan, &deferred, depth, order, false, TO_RACE_DEFERRED)?;
                     }
                 }
                 Ok(())
@@ -335,12 +361,19 @@ impl Scanner<'_> {
         let tests = Vec::from_iter(unread);
         let unread = Mutex::new(BTreeSet::from_iter(tests.iter().copied()));
         if !progress.is_out_of_time {
-            self.record(head, notes, &tests, false, &|at, test, _| {
-                if test.has_passed {
-                    lock(&unread).remove(&at);
-                }
-                true
-            })?;
+            self.record(
+                head,
+                notes,
+                &tests,
+                false,
+                TO_CHECK_INDEX,
+                &|at, test, _| {
+                    if test.has_passed {
+                        lock(&unread).remove(&at);
+                    }
+                    true
+                },
+            )?;
         }
         Ok(lock(&unread).is_empty() && report.problem.is_none() && !supervise::is_interrupted())
     }

@@ -21,7 +21,7 @@ use super::adaptation::Adaptation;
 use super::fallback::{Mismatch, try_databases};
 use super::generated::may_lack_lock;
 use super::queue::Assignment;
-use super::results::Results;
+use super::results::{NOT_PROBED, Results};
 use super::session::is_session_text;
 use super::spec::{RaceSpec, script_for_simulator};
 use super::time_shift::TimeShift;
@@ -225,7 +225,7 @@ impl<'a> Racer<'a> {
         let probed = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
             let context = &racer.context;
             let Some(Some(proxy)) = racer.servers.get_mut(spec.state.database.name()) else {
-                context.note("Not raced at a limit or with other values: that needs a real server");
+                context.note(format!("{NOT_PROBED}: that needs a real database server"));
                 return Ok((Err(ProbeError::Impossible), &[]));
             };
             let (probe, work) = context.with_server(proxy, spec, &case, None, |server, _| {
@@ -292,7 +292,8 @@ impl<'a> Racer<'a> {
             Ok(proxy) => Ok(Some(proxy)),
             Err(error) if check.real.is_none() && check.real_server == RealServer::Auto => {
                 self.context.note(format!(
-                    "The simulator ran in place of a server, and confirms no finding: {error}"
+                    "The races ran on the simulator, so no finding is confirmed on a real database \
+                     server. None could be started: {error}"
                 ));
                 Ok(None)
             }
@@ -376,8 +377,8 @@ impl RaceAttempt<'_> {
     fn on_simulator(&mut self, case: Case) -> Result<Ending, Failure> {
         let RaceAttempt { context, spec, .. } = *self;
         if spec.swaps_generated_values() {
-            let reason =
-                "their tests generate different values, and matching those needs a real server";
+            let reason = "the two requests come from tests that generate different values, such as \
+                          UUIDs, and racing such a pair needs a real database server";
             return Ok(Err(Reason::Other(reason.to_owned())));
         }
         let _core = context.config.explore.threads.occupy();
@@ -401,8 +402,9 @@ impl RaceAttempt<'_> {
             if let Some(reason) = server.cold_reason() {
                 let routes = spec.race.routes.join("` with `");
                 context.note(format!(
-                    "Slow: the server was started again for every run of `{routes}`, because it \
-                     seems to keep state in memory. When it kept running, it {reason}."
+                    "Slow: the application's server process was started again for every run of \
+                     `{routes}`, because it seems to keep state in memory. When it kept running, \
+                     it {reason}."
                 ));
             }
             ending
@@ -444,8 +446,9 @@ impl RaceAttempt<'_> {
         let is_doubtful =
             |violation: &Violation| may_lack_lock(&violation.schedule.events, &spec.state);
         if spec.swaps_generated_values() && found.violations().any(is_doubtful) {
-            let reason = "their tests generate different values, from which they may compute the key of a lock. \
-                          To race them, send both requests in one test";
+            let reason = "the two requests come from tests that generate different values, such as \
+                          UUIDs, so they may take different locks although in production they \
+                          would take the same one. To race them, send both requests in one test";
             return Ok(Err(Reason::Other(reason.to_owned())));
         }
         self.report.runs = found.counts.runs();

@@ -134,7 +134,7 @@ impl Suite for Recorder<'_> {
             (Entry::Vacant(entry), None) => entry.insert(record(self.traffic)?),
             (Entry::Vacant(entry), Some(base)) => {
                 self.observer
-                    .repeating("Running the traffic command on the base");
+                    .repeating("Running the traffic command on the base commit");
                 // The change may be what makes the application start.
                 entry.insert(
                     record(&self.traffic.relocated(base)).unwrap_or_else(|failure| Recording {
@@ -224,7 +224,9 @@ fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
             target_for(case, Some(target))
         }
         None if options.check.real_server == RealServer::Never => Err(Failure::Usage(
-            "--server records on a temporary server, which `--real-server never` rules out".into(),
+            "--server records on a temporary server, which `--real-server never` rules out; use \
+             `--real-server auto`"
+                .into(),
         )),
         _ => temporary_target(case),
     }

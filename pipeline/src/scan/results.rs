@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{
     Cost, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport,
+    count_routes,
 };
 
 use super::queue::{Position, Work};
 use super::spec::RaceSpec;
 use super::workers::Sources;
+
+/// The start of a note about requests for which the scan could not look for additional races.
+pub(super) const NOT_PROBED: &str =
+    "Not raced at a limit (such as a quota) or with other values (as from a second user)";
 
 /// Why a request may have races that were not looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,14 +29,16 @@ impl Gap {
     /// Returns the remark on the requests to these routes, of which there is at least one.
     fn note(self, routes: &BTreeSet<String>) -> String {
         let cause = match self {
-            Gap::OutOfTime => "the time limit of the scan left no time for that",
-            Gap::Unrepeatable => "a repeated request failed or did not end",
+            Gap::OutOfTime => "the time limit of the scan was too short",
+            Gap::Unrepeatable => "a request failed or did not end when it was sent again",
             Gap::Bulk => "a request changes too many rows",
-            Gap::Unconfirmed => "the rows after many such requests could not be computed",
+            Gap::Unconfirmed => {
+                "the scan could not compute the rows that many such requests would leave"
+            }
         };
         format!(
-            "Not raced at a limit or with other values: {}, such as `{}`, because {cause}",
-            pluralize(routes.len() as u64, "route"),
+            "{NOT_PROBED}: {}, such as `{}`, because {cause}",
+            count_routes(&BTreeSet::from_iter(routes)),
             routes.first().map_or("", String::as_str)
         )
     }
@@ -152,7 +158,7 @@ impl Results {
 
     pub(super) fn skip_limit(&mut self, spec: &RaceSpec, reason: &str) {
         let route = spec.race.routes.join("`, `");
-        let note = format!("Not raced: `{route}` at its limit: {reason}");
+        let note = format!("Not raced at a limit (such as a quota): `{route}`: {reason}");
         self.notes.insert(note);
     }
 
@@ -175,7 +181,10 @@ impl Results {
                 |other: &RaceReport| other.race == probe.race && other.coverage == probe.coverage;
             if !report.races.iter().any(is_same) {
                 if let Coverage::Skipped(Reason::Machine { cause, .. }) = &mut probe.coverage {
-                    cause.insert_str(0, "at a limit or with other values, ");
+                    cause.insert_str(
+                        0,
+                        "when the request was tried at a limit or with other values, ",
+                    );
                 }
                 report.races.push(probe);
             }

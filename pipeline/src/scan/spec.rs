@@ -126,7 +126,7 @@ impl RaceSpec {
         let may_differ = is_pair || self.race.basis.has_rival();
         let [first_swap, _] = self.swaps();
         let first_path = first_swap.apply(&first.path);
-        for (captured, number) in [first, last].into_iter().zip(1..) {
+        for (captured, number) in [first, last].into_iter().zip(1_usize..) {
             let (launch, mut request) = handler(captured, forks)?;
             // A report shows the values that are in the rows.
             if number == 1 {
@@ -136,7 +136,7 @@ impl RaceSpec {
             if may_differ && (&first.method, &first_path) == (&last.method, &last.path) {
                 request.title = format!("{} #{number}", request.title).into();
             }
-            let label: Arc<str> = format!("request-{number}").into();
+            let label: Arc<str> = self.race.basis.label(number - 1).into();
             case.processes.push(Process {
                 group: if is_pair {
                     Arc::clone(&label)

@@ -422,7 +422,8 @@ fn read_schema(
             let script = dump.or_else(|error| {
                 if security.applies() {
                     return Err(format!(
-                        "{error}, and the models lack the policies of row-level security"
+                        "{error}, and the tables cannot be created from the application's models \
+                         instead, because those lack the row-level security policies"
                     ));
                 }
                 let models = source.model_schema(target).map_err(|_| error)?;

@@ -26,6 +26,8 @@ pub(super) struct Pass<'a> {
     /// Those of them whose requests are recorded with their rows, so that they can be raced. With `None`,
     /// all requests are only noted.
     pub(super) recorded: Option<BTreeSet<&'a str>>,
+    /// Why the tests run, as words that complete "in order to" in the line of progress.
+    pub(super) aim: &'static str,
 }
 
 impl Pass<'_> {
@@ -37,15 +39,11 @@ impl Pass<'_> {
             (None, None) => return None,
         };
         let place = if self.version.base.is_some() {
-            "on the base"
+            "on the base commit"
         } else {
             "again"
         };
-        let aim = if self.recorded.is_some() {
-            "race requests"
-        } else {
-            "compare SQL statements"
-        };
+        let aim = self.aim;
         Some(format!("Running {tests} {place}, in order to {aim}"))
     }
 }

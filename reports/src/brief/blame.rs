@@ -57,7 +57,9 @@ pub(crate) fn render(
             let remark = match blame.kind {
                 BlameKind::Forestalled => format!("({})", label(blame, &blame.act.frame.actor)),
                 BlameKind::Reread => "(sees the change)".to_owned(),
-                BlameKind::Interrupted if blame.interference.is_some() => "(sees both)".to_owned(),
+                BlameKind::Interrupted if blame.interference.is_some() => {
+                    "(sees both writes)".to_owned()
+                }
                 BlameKind::StaleRead | BlameKind::Interrupted | BlameKind::Deadlock => {
                     String::new()
                 }

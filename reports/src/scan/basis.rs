@@ -2,6 +2,7 @@
 
 use rowlock_model::redact;
 
+use super::LABELS;
 use crate::layout::{pluralize, truncate};
 
 /// The width of a replaced value in a sentence, in columns.
@@ -101,6 +102,12 @@ impl Basis {
         }
     }
 
+    /// Returns the label under which a report shows the first (`at` is 0) or the second (`at` is 1)
+    /// process of the race, such as `request-1`, or `call-2` for a direct call of a function.
+    pub fn label(&self, at: usize) -> &'static str {
+        LABELS[at][usize::from(self.is_call[at])]
+    }
+
     /// Returns the word for what is raced.
     pub(super) fn noun(&self) -> &'static str {
         match self.is_call {
@@ -113,7 +120,7 @@ impl Basis {
     pub(super) fn qualifier(&self) -> String {
         let mut words = String::new();
         if self.has_rival() {
-            words += " with another value";
+            words += " with a copy that has other values";
         }
         if let Some(count) = self.limit {
             let earlier = pluralize(count, &format!("such {}", self.noun()));
@@ -135,19 +142,24 @@ impl Basis {
                 "arrive together"
             };
             sentences.push(format!(
-                "At a limit: after {earlier}, two more {outcome}. To get there, the scan added \
-                 the changes of {earlier} to the rows of the test."
+                "At a limit of the application, such as a quota: after {earlier}, two more \
+                 {outcome}. To get there, the scan added the changes of {earlier} to the rows of \
+                 the test."
             ));
         }
         match &self.opponent {
             Opponent::Copy | Opponent::SameTest => {}
             Opponent::Rival(replacements) => sentences.push(format!(
-                "No test sends request-2: the scan made it from request-1, by substituting {}. It \
-                 assumes that the application accepts that too.",
+                "{} does not come from a test. It is a copy of {} with other values, as from a \
+                 second user: the scan substituted {}. The scan assumes that the application \
+                 accepts such values too.",
+                self.label(1),
+                self.label(0),
                 Vec::from_iter(replacements.iter().map(Replacement::describe)).join(", ")
             )),
             Opponent::OtherTest => sentences.push(format!(
-                "The {noun}s come from separate tests, whose rows differ at most in generated values."
+                "The {noun}s come from separate tests, whose rows differ at most in generated \
+                 values, such as UUIDs."
             )),
         }
         sentences

@@ -2,7 +2,10 @@
 //!
 //! A call is raced as a request whose status stands for the way in which it has ended.
 
+use std::collections::BTreeSet;
+
 use super::Race;
+use crate::layout::pluralize;
 
 /// The answer of a call that the scan could not make, because the other request has deleted one of its arguments.
 pub const MISSING_ROW: &str = "404";
@@ -41,30 +44,99 @@ pub(super) fn endings(race: &Race, answers: &[String]) -> Option<String> {
         return Some(format!("both calls {}", ending(first)[1]));
     }
     let describe = |at: usize| {
-        let number = at + 1;
+        let label = race.basis.label(at);
         if is_call[at] {
-            format!("request-{number} {}", ending(&answers[at])[0])
+            format!("{label} {}", ending(&answers[at])[0])
         } else {
-            format!("request-{number} gets {}", answers[at])
+            format!("{label} gets {}", answers[at])
         }
     };
     Some(format!("{} and {}", describe(0), describe(1)))
 }
 
-/// Says how a race with a call ends, and how the closest serial run does if that differs. Whether the
-/// application ever runs the two at once is unknown, so it is stated as a condition.
+/// Returns a sentence on how the two sides of a race with a direct call end when they run
+/// concurrently (`answers`). A second sentence says how they end in the most similar run in which
+/// they run one after another (`serial`), if that differs.
+///
+/// The scan does not know whether the application ever runs the two at once, so the sentence states
+/// that as a condition. If both succeed and the serial run is not known to end differently, their
+/// results do not explain the finding, and are omitted.
 pub(super) fn answers(race: &Race, answers: &[String], serial: &[String]) -> String {
     let condition = match &race.routes[..] {
-        [a, b] if a != b => format!("If request-1 ({a}) and request-2 ({b}) run at once"),
-        [_, _] => "If two different calls of it run at once".to_owned(),
-        _ => "If it runs twice at once".to_owned(),
-    };
-    let Some(concurrent) = endings(race, answers) else {
-        return format!("{condition}, this can happen.");
+        [a, b] if a != b => {
+            let [first, second] = [0, 1].map(|at| race.basis.label(at));
+            format!("{first} ({a}) and {second} ({b}) run at once")
+        }
+        [_, _] => "two different calls of the function run at once".to_owned(),
+        _ => "the function runs twice at once".to_owned(),
     };
     let is_same = serial == answers || serial.iter().rev().eq(answers);
-    match endings(race, serial).filter(|_| !is_same) {
-        Some(serial) => format!("{condition}, {concurrent}. One at a time, {serial}."),
-        None => format!("{condition}, {concurrent}."),
+    let serial = endings(race, serial).filter(|_| !is_same);
+    let have_succeeded = answers.iter().all(|answer| answer.starts_with(['2', '3']));
+    match (endings(race, answers), serial) {
+        (Some(concurrent), Some(serial)) => {
+            format!("If {condition}, {concurrent}. One after another, {serial}.")
+        }
+        (Some(concurrent), None) if !have_succeeded => format!("If {condition}, {concurrent}."),
+        _ => format!("This can happen if {condition}."),
+    }
+}
+
+/// Counts the HTTP routes and the directly called functions among the names of some raced requests,
+/// as in `2 routes and 1 function`. The name of a route has the form `POST /orders`, and that of a
+/// function the form `call shop.bill`.
+pub fn count_routes(names: &BTreeSet<&String>) -> String {
+    let is_function = |name: &str| name.starts_with("call ");
+    let functions = names.iter().filter(|name| is_function(name)).count();
+    let counts = [(names.len() - functions, "route"), (functions, "function")];
+    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+    Vec::from_iter(counts.map(|(count, noun)| pluralize(count as u64, noun))).join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Basis;
+    use super::*;
+
+    fn describe(routes: &[&str], concurrent: [&str; 2], serial: [&str; 2]) -> String {
+        let race = Race {
+            routes: routes.iter().map(ToString::to_string).collect(),
+            identity: 0,
+            basis: Basis {
+                is_call: [0, routes.len() - 1].map(|at| routes[at].starts_with("call")),
+                ..Basis::default()
+            },
+            test: String::new(),
+            command: String::new(),
+        };
+        let [concurrent, serial] = [concurrent, serial].map(|both| both.map(str::to_owned));
+        answers(&race, &concurrent, &serial)
+    }
+
+    #[test]
+    fn the_results_of_calls_are_named_only_if_they_explain_something() {
+        assert_eq!(
+            describe(&["call a"], ["203", "203"], ["203", "203"]),
+            "This can happen if the function runs twice at once."
+        );
+        assert_eq!(
+            describe(&["call a"], ["201", "201"], ["201", "202"]),
+            "If the function runs twice at once, both calls return True. One after another, \
+             call-1 returns True and call-2 returns False."
+        );
+        assert_eq!(
+            describe(&["POST /a", "call b"], ["200", "400"], ["200", "400"]),
+            "If request-1 (POST /a) and call-2 (call b) run at once, request-1 gets 200 and \
+             call-2 raises an exception."
+        );
+    }
+
+    #[test]
+    fn functions_are_not_counted_as_routes() {
+        let names = ["POST /a", "POST /b", "call c"].map(str::to_owned);
+        let count = |names: &[String]| count_routes(&BTreeSet::from_iter(names));
+        assert_eq!(count(&names), "2 routes and 1 function");
+        assert_eq!(count(&names[..2]), "2 routes");
+        assert_eq!(count(&names[2..]), "1 function");
     }
 }

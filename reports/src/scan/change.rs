@@ -63,7 +63,7 @@ impl ChangeReport {
             parts.push(String::from(if self.follows_functions {
                 "startup code, such as settings and models (checked only if it alters SQL or a table)"
             } else {
-                "those that leave all SQL and all tables as they are, such as a removed `catch`"
+                "changes that alter no SQL statement and no table, such as a removed `catch`"
             }));
         }
         for (title, files) in [
@@ -124,6 +124,10 @@ impl ChangeReport {
             for reason in BTreeSet::from_iter(reasons) {
                 lines.push(format!("    not raced on the base, because {reason}"));
             }
+            lines.push(format!(
+                "    remedy: to see the details and decide yourself, scan the route without \
+                 --{option_prefix}since"
+            ));
         }
         lines
     }

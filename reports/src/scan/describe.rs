@@ -4,7 +4,7 @@ use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::cut;
-use super::{Finding, Level, REQUESTS, calls};
+use super::{Finding, LABELS, Level, calls};
 use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::paragraph;
@@ -40,7 +40,8 @@ fn race_message(finding: &Finding<'_>) -> String {
     if race.basis.has_call() {
         let endings = calls::endings(race, &occurrence.answers);
         let endings = endings.filter(|_| is_result_of_call(finding));
-        let difference = endings.map(|endings| endings + ", unlike when they take turns");
+        let difference =
+            endings.map(|endings| endings + ", unlike when they run one after another");
         return difference.unwrap_or_else(|| occurrence.message.clone());
     }
     let failure = occurrence
@@ -84,8 +85,10 @@ pub(super) fn position(finding: &Finding<'_>) -> String {
 /// Returns the columns of a finding in the index: its position, its rule and its message.
 pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
     let mut message = race_message(finding);
-    if let routes @ 2.. = finding.routes().len() {
-        message += &format!(" ({routes} routes)");
+    let routes = finding.routes();
+    if routes.len() > 1 {
+        // The count includes the other request of each pair, which need not have a bug itself.
+        message += &format!(" (involves {})", calls::count_routes(&routes));
     }
     [
         position(finding),
@@ -156,8 +159,9 @@ pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str>
     // An accepted race has no call stacks to judge by.
     let has_stacks = finding.violation().is_some();
     (finding.level() == Level::Note && has_stacks && !finding.has_project_frame()).then_some(
-        "Only installed packages take part. If one of them is your project, scan it from its \
-         source (with pip, install it with --editable), so that its races are errors.",
+        "These races pass only through installed packages. If one of those is your own project, \
+         scan it from its source (with pip, install it with --editable), so that its races are \
+         reported as errors.",
     )
 }
 
@@ -178,8 +182,8 @@ pub(super) fn library_races(note: &Finding<'_>) -> impl Iterator<Item = String> 
         .map(|race| columns(&race).join("  "))
 }
 
-/// Says what the requests get at once and in turns, as in `POST /buy, twice at once: 201 and 201. In turns:
-/// 201 and 409.`
+/// Says which statuses the two requests get when they run concurrently and when they run one after
+/// another, as in `POST /buy, twice at once: 201 and 201. One after another: 201 and 409.`
 fn short_answers(finding: &Finding<'_>) -> String {
     let race = &finding.race.race;
     let answers = &finding.occurrence.answers;
@@ -222,7 +226,8 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let assumes_caller = finding.occurrences().all(|(_, found)| found.assumes_caller);
     let sentences = [
         is_unfinished.then_some(
-            "Its lines are unknown. The race was cut short, so repeating it with more time may find them.",
+            "The source lines of this race are unknown. Its search was cut short, so repeating it \
+             with more time may find them.",
         ),
         (finding.level() == Level::Error && assumes_caller).then_some(
             "This can happen in the function unless its caller holds a lock. The scan called it without \
@@ -335,7 +340,7 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
         FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
         // The answers have named the request that failed, and its route follows the label.
         FindingKind::Error | FindingKind::Failed => {
-            let mut labels = REQUESTS.into_iter();
+            let mut labels = LABELS.into_iter().flatten();
             let rest = labels.find_map(|label| text.strip_prefix(label)?.strip_prefix(": "));
             return Some(rest.unwrap_or(&text).to_owned());
         }

@@ -29,13 +29,14 @@ use crate::site::{Owner, Rule, Site};
 
 pub use crate::site::Level;
 pub use basis::{Basis, Opponent, Replacement};
-pub use calls::MISSING_ROW;
+pub use calls::{MISSING_ROW, count_routes};
 pub use change::ChangeReport;
 pub use findings::{Finding, Findings};
 pub use reason::Reason;
 
-/// The labels of the two requests of a race, in the order of its routes.
-const REQUESTS: [&str; 2] = ["request-1", "request-2"];
+/// The labels of the two processes of a race, in the order of its routes. Each process has one
+/// label if it handles an HTTP request, and another if it makes a direct call of a function.
+const LABELS: [[&str; 2]; 2] = [["request-1", "call-1"], ["request-2", "call-2"]];
 
 /// The results of a scan.
 #[derive(Clone, Debug, Default)]
@@ -131,8 +132,8 @@ impl Race {
     fn remedy(&self, reason: &Reason, prefix: &str) -> String {
         match reason {
             Reason::Departed(_) if self.basis.opponent == Opponent::SameTest => {
-                "a pair starts from the rows before one of its requests, so let the test create the \
-                 users and the rows of both before it sends the first"
+                "both requests of a pair start from the same rows, so have the test create the users \
+                 and the rows that both need before it sends the first request"
                     .to_owned()
             }
             _ => reason.remedy(prefix),
@@ -272,9 +273,10 @@ impl Occurrence {
             finding,
             site: Site::of(violation),
             checker: check.and_then(|event| {
-                REQUESTS
-                    .iter()
-                    .position(|label| *label == process(&event.actor))
+                let own = process(&event.actor);
+                LABELS
+                    .into_iter()
+                    .position(|[request, call]| own == request || own == call)
             }),
             check_sql: check.and_then(|event| Some(event.statement.as_ref()?.sql.to_string())),
             assumes_caller: false,

@@ -81,21 +81,26 @@ impl Reason {
         let sharding = format!("divide the scan with --{prefix}shard");
         match self {
             Reason::OutOfTime => format!("raise {budget}, or {sharding}"),
-            Reason::NotSentAgain => "make the tests pass twice in a row, for example by removing the rows and files that they leave".to_owned(),
+            Reason::NotSentAgain => "make each test behave the same when it runs again, for \
+                example by having it delete the rows and files that it creates"
+                .to_owned(),
             Reason::Interrupted => format!("let the scan finish, or set a shorter {budget}"),
             Reason::Obstacle {
                 remedy: Some(remedy),
                 ..
-            } | Reason::Machine { remedy, .. } => remedy.clone(),
-            Reason::Departed(_) => "keep what the request depends on in the database, since no \
-                service is reset before a race, and sign cookies and tokens with a fixed secret"
+            }
+            | Reason::Machine { remedy, .. } => remedy.clone(),
+            Reason::Departed(_) => "the request must behave as in its test when it is sent again, \
+                so keep the state that it depends on in the database (other services are not reset \
+                before a race), and sign cookies and tokens with a fixed secret"
                 .to_owned(),
             Reason::Simulator(_) => {
                 format!("race on a real server, by installing one or naming it with --{prefix}on")
             }
             Reason::Unfinished(_) => {
-                "if a limit stopped it, check these requests with `rowlock run`, whose limits can be \
-                 raised".to_owned()
+                "if the search reached a limit, check these requests with `rowlock run`, whose \
+                 limits can be raised"
+                    .to_owned()
             }
             Reason::Obstacle { remedy: None, .. } | Reason::Failed(_) | Reason::Other(_) => {
                 format!("none is known; to leave the route out, use --{prefix}ignore-route")

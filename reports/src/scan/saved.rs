@@ -57,7 +57,10 @@ impl SavedReport {
             let invalid = |_| format!("line {number} is not part of a scan's JSON report");
             let header: Header = serde_json::from_str(line).map_err(invalid)?;
             if header.schema != SCHEMA {
-                return Err("another version of Rowlock has written this report".to_owned());
+                return Err(
+                    "another version of Rowlock has written this report; run the scan again"
+                        .to_owned(),
+                );
             }
             match (header.r#type.as_str(), header.status.as_deref()) {
                 ("finding", Some("new")) => {
@@ -68,7 +71,11 @@ impl SavedReport {
             }
         }
         if summaries != 1 {
-            return Err("this is not the complete JSON report of one scan".to_owned());
+            return Err(
+                "this is not the complete JSON report of one scan; name a file that a single scan \
+                 has written with `--format json`"
+                    .to_owned(),
+            );
         }
         Ok(SavedReport { findings })
     }

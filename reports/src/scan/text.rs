@@ -24,6 +24,7 @@ const REASONS_SHOWN: usize = 8;
 
 const CHECK_TRAFFIC: &str =
     "Check the credentials that the requests carry, and the rows that they need";
+const SEE_REASONS: &str = "See the reasons and remedies above.";
 
 /// Renders the first errors and the [`summary`]. In verbose mode, it renders every new finding in its long
 /// form instead, and lists the accepted ones.
@@ -115,13 +116,28 @@ pub(super) fn log_hints(findings: &Findings<'_>) -> impl Iterator<Item = String>
         *errors.entry(table).or_default() += 1;
     }
     errors.retain(|_, count| *count >= ERRORS_IN_A_LOG);
-    errors
-        .into_keys()
-        .map(|table| format!("If `{table}` is a log, add it to `ignore`."))
+    let prefix = findings.scan.option_prefix;
+    errors.into_keys().map(move |table| {
+        format!(
+            "Several errors affect only one table. If `{table}` is a log whose rows need not be \
+             exact, pass --{prefix}ignore {table}, or add it to the setting `ignore`."
+        )
+    })
 }
 
 fn number(count: usize) -> String {
     with_separators(count as u64)
+}
+
+/// Returns the singular or the plural noun for what a scan races: HTTP requests, and also direct
+/// calls of functions if the tests have made any.
+fn noun(scan: &ScanReport, is_singular: bool) -> &'static str {
+    match (scan.calls > 0, is_singular) {
+        (false, true) => "request",
+        (false, false) => "requests",
+        (true, true) => "request or call",
+        (true, false) => "requests or calls",
+    }
 }
 
 /// Returns the line that says how much of the application has been raced.
@@ -157,20 +173,21 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
     let made = [
         (
             bases().filter(|basis| basis.limit.is_some()).count(),
-            "at a limit",
+            "at a limit of the application",
         ),
         (
             bases().filter(|basis| basis.has_rival()).count(),
-            "against another value",
+            "against a copy with other values",
         ),
     ];
     for (count, words) in made.into_iter().filter(|(count, _)| *count > 0) {
         parts.push(format!("{} {words}", number(count)));
     }
     format!(
-        "Raced {}, and {}.",
+        "Raced {}, and {} of different {}.",
         parts.join(", "),
         pluralize(pairs.count() as u64, "pair"),
+        noun(findings.scan, false),
     )
 }
 
@@ -223,7 +240,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     }
     if !scan.failed_routes.is_empty() {
         lines.extend(titled_list(
-            "Never succeeded",
+            "Never succeeded in a test",
             &scan.failed_routes,
             is_verbose,
         ));
@@ -240,7 +257,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     gaps.extend(list(("Cut short", ""), &all, cut));
     if !is_verbose && !gaps.is_empty() {
         gaps.push(format!(
-            "  --{}verbose lists the routes.",
+            "  --{}verbose lists these races.",
             scan.option_prefix
         ));
     }
@@ -251,7 +268,8 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     } else if findings.unmatched > 0 {
         let unmatched = pluralize(findings.unmatched as u64, "line");
         lines.push(format!(
-            "Baseline: {unmatched} matched nothing in this scan"
+            "Baseline: {unmatched} matched no finding of this scan. You can delete a line if its \
+             race has been fixed, and was not merely skipped or excluded."
         ));
     }
     lines
@@ -264,8 +282,11 @@ fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
         .iter()
         .filter(|race| race.race.basis.is_repetition());
     let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
-    let title = "Affected routes (paired only within the tests that send them)";
-    titled_list(title, &routes, is_verbose)
+    let functions = if scan.calls > 0 { " and functions" } else { "" };
+    let title = format!(
+        "Affected routes{functions} (paired only with requests of the tests that send them)"
+    );
+    titled_list(&title, &routes, is_verbose)
 }
 
 /// Returns whether a request has not raced against itself because the scan has not come to it.
@@ -284,13 +305,25 @@ fn unreached(scan: &ScanReport) -> Vec<String> {
         .iter()
         .filter(|race| is_unreached(scan, race))
         .count();
+    let others = format!(
+        "additional races, such as pairs of different {}",
+        noun(scan, false)
+    );
+    let missing = match requests {
+        0 => format!("only {others}"),
+        count => format!(
+            "{} of a {} against a copy of itself, and any {others}",
+            pluralize(count as u64, "race"),
+            noun(scan, true)
+        ),
+    };
     vec![
         format!(
-            "Not reached: {} and {}, because {}",
+            "Not reached: {}, because {}",
             pluralize(*tests as u64, "test"),
-            pluralize(requests as u64, "distinct request"),
             reason.as_str()
         ),
+        format!("    missing: {missing}"),
         format!("    remedy: {}", reason.remedy(scan.option_prefix)),
     ]
 }
@@ -374,7 +407,8 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
         Status::Inconclusive if findings.is_limited_by_machine() => {
             format!(
-                "There is no {new}finding so far, but this machine could not race every request."
+                "There is no {new}finding so far, but this machine could not race every request. \
+                 {SEE_REASONS}"
             )
         }
         Status::Inconclusive
@@ -384,7 +418,7 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
                 .iter()
                 .any(|change| !change.undecided.is_empty()) =>
         {
-            "The scan cannot tell whether its findings are new.".to_owned()
+            format!("The scan cannot tell whether its findings are new. {SEE_REASONS}")
         }
         Status::Inconclusive if findings.has_only_failures() => format!(
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
@@ -394,10 +428,12 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
                 (_, 0) => "direct calls",
                 _ => "requests",
             };
-            format!("There is no {new}finding so far, but most {skipped} were skipped.")
+            format!(
+                "There is no {new}finding so far, but most {skipped} were skipped. {SEE_REASONS}"
+            )
         }
         Status::Inconclusive if findings.is_whole() => {
-            format!("There is no {new}finding so far, but no race ran to its end.")
+            format!("There is no {new}finding so far, but no race ran to its end. {SEE_REASONS}")
         }
         Status::Inconclusive => format!("The races that ran have no {new}finding."),
         _ => format!("No {new}race found {}", bound(findings)),
@@ -456,13 +492,15 @@ fn bound(findings: &Findings<'_>) -> String {
     let alike = match findings.scan.alike {
         0 => String::new(),
         count => format!(
-            " Left out: {} (see --{}thorough).",
-            pluralize(count as u64, "similar request"),
+            " Not raced: {} {} similar to others (--{}thorough races those too).",
+            number(count),
+            noun(findings.scan, count == 1),
             findings.scan.option_prefix
         ),
     };
+    let racers = noun(findings.scan, false);
     format!(
-        "{requests}{servers}with two requests at a time, one of which is interrupted once.\
+        "{requests}{servers}with two {racers} at a time, one of which is interrupted once.\
          {failed}{gaps}{alike}"
     )
 }
@@ -491,7 +529,7 @@ fn hint(findings: &Findings<'_>) -> String {
     } else if scan.writing == 0 {
         "no request wrote to the database. Check that the application uses the test database"
     } else {
-        "the selected or the ignored routes left out every request that writes"
+        "the routes that you have selected or ignored exclude every request that writes"
     };
     hint.to_owned()
 }

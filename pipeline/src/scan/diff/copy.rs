@@ -212,7 +212,8 @@ impl<'a> BaseCopy<'a> {
         // Writing through a link could change the user's own files.
         if parents().any(Path::is_symlink) {
             return Err(io::Error::other(
-                "it lies in a virtual environment or behind a symbolic link",
+                "this changed file lies in a virtual environment or behind a symbolic link, so its \
+                 change cannot be undone in the copy",
             ));
         }
         match path.symlink_metadata() {

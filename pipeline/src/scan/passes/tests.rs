@@ -106,6 +106,15 @@ fn scan_with(
     edits: Option<Edits>,
     options: ScanOptions,
 ) -> (Vec<String>, ScanReport) {
+    observed_scan(tests, edits, options, &())
+}
+
+fn observed_scan(
+    tests: &[FakeTest],
+    edits: Option<Edits>,
+    options: ScanOptions,
+    observer: &dyn ScanObserver,
+) -> (Vec<String>, ScanReport) {
     let repository = edits.as_ref().map(|_| Repository::new(&[("a.py", "")]));
     let change = repository.as_ref().map(Repository::change);
     let options = &ScanOptions {
@@ -121,7 +130,7 @@ fn scan_with(
     let mut scanner = Scanner {
         suite: &mut suite,
         options,
-        observer: &(),
+        observer,
         protection,
     };
     let report = scanner.scan(change.as_ref()).unwrap();
@@ -188,6 +197,33 @@ fn a_test_that_fails_out_of_order_runs_again_after_those_before_it() {
     assert_eq!(report.unreached_tests, Some((1, Reason::NotSentAgain)));
     assert_eq!(report.distinct, 3);
     assert_eq!(report.races[2].race.routes, ["POST b"]);
+}
+
+/// Collects the lines of progress that announce each later pass.
+#[derive(Default)]
+struct Purposes(Mutex<Vec<String>>);
+
+impl ScanObserver for Purposes {
+    fn repeating(&self, purpose: &str) {
+        lock(&self.0).push(purpose.to_owned());
+    }
+}
+
+#[test]
+fn each_later_pass_says_why_it_is_needed() {
+    let mut tests = fakes([("a", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
+    tests[1].depends_on = Some("a");
+    tests[2].changes_files = true;
+    let purposes = Purposes::default();
+    observed_scan(&tests, None, ScanOptions::default(), &purposes);
+    assert_eq!(
+        purposes.0.into_inner().unwrap(),
+        [
+            format!("Running 3 tests again, in order to {TO_RACE}"),
+            format!("Running 1 test again, in order to {TO_RACE_DEFERRED}"),
+            format!("Running 2 tests again, in order to {TO_RETRY}"),
+        ]
+    );
 }
 
 fn edits(functions: &[&str], has_others: bool) -> Option<Edits> {

@@ -398,8 +398,9 @@ impl Pairs {
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(
-                "Not paired with later tests: {}, over the limit of {KEPT_ALIKE_MAX} similar ones \
-                 or {KEPT_MAX} in all. To pair them, scan fewer tests or routes at a time.",
+                "Not paired with the requests of later tests: {}, because the scan keeps at most \
+                 {KEPT_ALIKE_MAX} similar requests for that purpose, and {KEPT_MAX} in all. To \
+                 pair them, scan fewer tests or routes at a time.",
                 pluralize(self.dropped, "request")
             )
         });
@@ -421,7 +422,7 @@ impl Pairs {
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(
             "Not raced: {} of routes that share data, such as `{a}` with `{b}`, because their tests \
-             differ in their rows or settings, or are far apart. \
+             start from different rows or settings, or too many other requests lie between them. \
              To race a pair, send both requests in one test.",
             pluralize(pairs.count() as u64 + 1, "pair")
         ))

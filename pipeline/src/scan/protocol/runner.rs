@@ -224,7 +224,10 @@ impl Suite for Runner<'_> {
 }
 
 fn failure(socket: &Path, error: &io::Error) -> Failure {
-    Failure::Environment(format!("{}: {error}", socket.display()))
+    Failure::Environment(format!(
+        "cannot communicate with the test runner through {}: {error}",
+        socket.display()
+    ))
 }
 
 /// Races the requests that the plugin of a test runner reports on a Unix socket, which this creates.
@@ -334,6 +337,8 @@ fn last_message(result: thread::Result<io::Result<Option<End>>>) -> io::Result<O
         // A process that has crashed leaves the others running.
         Ok(Err(error)) if matches!(error.kind(), BrokenPipe | ConnectionReset) => Ok(None),
         Ok(result) => result,
-        Err(_) => Err(io::Error::other("a thread of Rowlock has panicked")),
+        Err(_) => Err(io::Error::other(
+            "a thread has panicked; this is a bug in Rowlock, please report it",
+        )),
     }
 }
