@@ -189,9 +189,13 @@ impl Drop for ProgressBar {
     }
 }
 
-/// Shows the progress of a scan, and its findings as they are confirmed, on standard error. The bar waits
-/// for the tests, which print their own progress. Until then, and without a terminal, a line is printed
-/// from time to time. With `--server`, the output of the tests is hidden, so a spinner shows their progress.
+/// Shows the progress of a scan on standard error, and announces each finding as soon as it is
+/// found.
+///
+/// The progress bar appears only after the first run of the tests has ended, because the test
+/// runner prints its own progress. Until then, and if there is no terminal, a line is printed from
+/// time to time. With `--server`, the output of the tests is hidden, so a spinner shows their
+/// progress.
 #[derive(Debug)]
 pub(crate) struct ScanDisplay {
     progress: ProgressBar,
@@ -201,12 +205,14 @@ pub(crate) struct ScanDisplay {
     /// The stage of the recording that the spinner shows.
     stage: Mutex<Option<RecordingStage>>,
     have_tests_ended: AtomicBool,
-    /// Whether a test runner may have left its line unfinished.
+    /// Whether a test runner may have printed a partial line, such as pytest's row of dots. The
+    /// next message then starts with a newline.
     is_line_open: AtomicBool,
 }
 
 impl ScanDisplay {
-    /// `shares_terminal` is whether the tests print to the same place.
+    /// Creates the display. `shares_terminal` is whether a test runner prints to the same terminal
+    /// or log, so that Rowlock must start its own output on a new line.
     pub(crate) fn new(output: &Output, shares_terminal: bool) -> ScanDisplay {
         ScanDisplay {
             progress: ProgressBar::new(output, 1),

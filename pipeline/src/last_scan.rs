@@ -32,8 +32,8 @@ pub fn path(project: &Path) -> PathBuf {
 /// Masks the secrets in a JSON report, and saves it in a directory that Git ignores.
 ///
 /// # Errors
-/// Fails if a file cannot be written, or if the directory is a symbolic link, through which a checkout
-/// could have files replaced elsewhere.
+/// Fails if a file cannot be written, or if the directory is a symbolic link. A malicious checkout
+/// could use such a link to make Rowlock overwrite files elsewhere.
 pub fn save(project: &Path, json: &str) -> Result<(), Failure> {
     write_sanitized(&directory(project)?.join(".gitignore"), "*\n")?;
     write_sanitized(&path(project), &sanitize::json(json))
@@ -63,8 +63,8 @@ fn directory(project: &Path) -> Result<PathBuf, Failure> {
     Ok(directory)
 }
 
-/// Returns the nearest directory with a saved report, from the working directory up to the root of the
-/// project. pytest scans in its root directory, wherever it was started.
+/// Returns the nearest directory with a saved report, from the working directory up to the root of
+/// the project. pytest scans in its root directory, wherever it was started.
 ///
 /// # Errors
 /// Fails if there is none.
@@ -77,8 +77,10 @@ pub fn find_project() -> Result<PathBuf, Failure> {
     })
 }
 
-/// Returns the directory in which the project is scanned, for a report that was written elsewhere. That is the
-/// nearest one with a file of Rowlock, or else with one such as `pyproject.toml`, or else the working directory.
+/// Guesses the directory in which the project is scanned, for a report that was written elsewhere,
+/// such as in CI. This is the nearest directory, from the working directory upward, that has a
+/// saved report, a baseline or `rowlock.toml`. Failing that, it is the nearest with a file such as
+/// `pyproject.toml`, or else the working directory.
 pub fn infer_project() -> PathBuf {
     let has = |top: &Path, names: &[&str]| names.iter().any(|name| top.join(name).exists());
     nearest(|top| path(top).exists() || has(top, &[Baseline::FILE, "rowlock.toml"]))
@@ -86,7 +88,8 @@ pub fn infer_project() -> PathBuf {
         .unwrap_or_default()
 }
 
-/// Returns the relative path of the first matching directory, from the working directory up to the root of the project.
+/// Returns the relative path of the first matching directory, from the working directory up to the
+/// root of the project.
 fn nearest(is_match: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let project = Project::of(Path::new("."));
     let working = std::env::current_dir().unwrap_or_default();

@@ -1,4 +1,9 @@
-//! The check and the act of a violation, and the answers of its requests, as all formats show them.
+//! Prepares the statements that are at fault in a violation, and the statuses of its requests, for
+//! all report formats.
+//!
+//! In a typical race, one statement reads a value, another process changes it, and a later
+//! statement relies on the stale value. The read is the *check*, the later statement is the *act*,
+//! and together they are a *blame*.
 
 use std::collections::BTreeMap;
 
@@ -19,70 +24,86 @@ use crate::terminal::highlighted_events;
 /// The width of the text and of the result of a statement in [`StatementView::line`].
 const LINE_PART_WIDTH: usize = 120;
 
-/// The words that stand in for the check of a blame that [has none](has_check).
+/// The words that a report shows in place of the stale query if the stale value came from the
+/// application's cache instead (see [`has_check`]).
 pub(crate) const CACHED_VALUE: &str = "a value in the cache";
 
-/// A [`Blame`] with the statements that it refers to.
+/// A pair of statements that is at fault in a violation ([`Blame`]), with the details that a report
+/// shows. Typically these are the *check*, a read whose result went stale, and the *act*, which
+/// relied on that result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlameView {
     /// How the two statements are related.
     pub kind: BlameKind,
-    /// See [`has_check`].
+    /// Whether `check` is a real statement. It is not if the stale value came from the
+    /// application's cache; see [`has_check`].
     pub has_check: bool,
-    /// The check, or the statement that took the first lock of a deadlock.
+    /// The read whose result went stale. In a deadlock, this is the statement that took the first
+    /// lock.
     pub check: StatementView,
-    /// The act, or the statement that waits for the second lock.
+    /// The statement that relied on the stale result. In a deadlock, this is the statement that
+    /// waits for the second lock.
     pub act: StatementView,
-    /// The write that made the check stale.
+    /// The write of another process that made the result of `check` stale.
     pub interference: Option<Interference>,
-    /// The words for a process that only reads between two writes, without a final period.
+    /// Set if the problem is that another process runs between two writes, and sees only the first.
+    /// It describes that in words, without a final period.
     pub onlooker: Option<Phrase>,
 }
 
-/// A check or an act.
+/// One of the two statements that are at fault in a violation, such as the stale read or the write
+/// that relied on it, with the details that a report shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatementView {
-    /// Its name in a report: `check` or `act`, in a deadlock `lock` (or `queue`) or `wait`, and around an
-    /// interruption `first` or `second`.
+    /// The role of the statement in a report. This is `check` for a stale read, and `act` for the
+    /// statement that relied on it. In a deadlock it is `lock` (or `queue`, if the lock is only
+    /// requested) or `wait`. If another process has run between two statements that belong
+    /// together, it is `first` or `second`.
     pub role: &'static str,
-    /// The index of the event that sent it.
+    /// The index, in the violation's schedule, of the event that sent the statement.
     pub event: usize,
-    /// That event, with the outcome that the statement had after any wait. The survivor of a deadlock has
-    /// its wait.
+    /// The event that sent the statement, with the outcome that the statement finally had after any
+    /// wait for a lock. In a deadlock, the statement that was not aborted is still shown as
+    /// waiting.
     pub frame: Frame,
-    /// Its source line. That of a script is the line of its step. If no function spells it out, this is
-    /// the innermost one that leads to it, or else the definition of the view.
+    /// The source line of the statement. For a step of a scenario file, this is the line of that
+    /// step. If no function of the application names the statement's table, it is the innermost
+    /// call that leads to the statement, or the first line of the view if a framework sends the
+    /// statement on the view's behalf.
     pub place: Option<StackFrame>,
-    /// The line that leads to it in the function that both checks and acts, unless that is its place.
+    /// The line that leads to this statement in the function that makes both the stale read and the
+    /// statement that relies on it. It is `None` if that line is unknown, or is the same as
+    /// `place`.
     pub caller: Option<StackFrame>,
     /// The table concerned, if it is known.
     pub table: Option<String>,
-    /// Its command.
+    /// The SQL command of the statement, such as `SELECT` or `UPDATE`.
     pub verb: Verb,
 }
 
-/// The write of another process that made a check stale.
+/// The write of another process that made the result of a read stale.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interference {
     /// The label of the session that wrote.
     pub session: String,
     /// The write.
     pub change: Change,
-    /// The same in words, without a final period.
+    /// A description of the write for a report, without a final period.
     pub words: Phrase,
 }
 
-/// Returns whether the check of a blame is a statement of the application.
+/// Returns whether the stale value of a race was read by an SQL statement of the application.
 ///
-/// It is not if the application has relied on a value in its cache. [`Blame::check`] then only repeats
-/// the act, and has no table.
+/// It was not if the application has relied on a value in its cache. [`Blame::check`] then refers
+/// to the same event as the statement that relied on the value, and has no table.
 pub fn has_check(blame: &Blame) -> bool {
     blame.kind != BlameKind::StaleRead
         || blame.check.event != blame.act.event
         || blame.check.table.is_some()
 }
 
-/// Returns whether a call is a step of a scenario file or of an isolation spec.
+/// Returns whether a stack frame refers to a step of a scenario file (`.toml`) or of an isolation
+/// spec (`.spec`), and not to a line of a program.
 pub(crate) fn is_script_step(call: &StackFrame) -> bool {
     let extension = std::path::Path::new(&call.path).extension();
     extension.is_some_and(|extension| extension == "toml" || extension == "spec")
@@ -112,13 +133,14 @@ impl StatementView {
         })
     }
 
-    /// Returns whether its place is the definition of a view, since no code of the application sends it.
+    /// Returns whether the statement's source location is only the first line of a view. That is
+    /// the case if a framework sends the statement for the view, as when it loads the user.
     pub(crate) fn is_at_view(&self) -> bool {
         let place = self.place.as_ref();
         place.is_some_and(|place| place.mention == Mention::Definition)
     }
 
-    /// Returns whether it is shown as blocked or paused.
+    /// Returns whether the statement is shown as blocked or paused.
     pub(crate) fn is_waiting(&self) -> bool {
         self.frame
             .outcome
@@ -126,7 +148,8 @@ impl StatementView {
             .any(|outcome| outcome.tone == Tone::Waits)
     }
 
-    /// Returns a remark on its place: that the line does not send it, or which function has called there.
+    /// Returns a remark on the statement's source location: either that a framework sends the
+    /// statement and not that line, or from where the function at that line was called.
     pub(crate) fn place_remark(&self) -> Option<String> {
         if self.is_at_view() {
             return Some("sent for this view by the framework, not by your code".to_owned());
@@ -137,8 +160,9 @@ impl StatementView {
         Some(text)
     }
 
-    /// Returns its place with its function, such as `views.py:11, in accept`, and the line of an
-    /// installed package that has sent it on behalf of that place.
+    /// Returns the statement's source location with its function, such as `views.py:11, in accept`.
+    /// If an installed package has sent the statement on behalf of that line, the line in the
+    /// package follows.
     pub(crate) fn place_text(&self) -> Option<String> {
         let place = self.place.as_ref()?;
         let mut text = short_place(place);
@@ -147,12 +171,13 @@ impl StatementView {
         Some(text)
     }
 
-    /// Returns its role, its place, its session, its text and its result, on one line.
+    /// Describes the statement in one line: its role (such as `check`), its source location, its
+    /// session, its SQL and its result.
     pub(crate) fn line(&self) -> String {
         self.describe(" ")
     }
 
-    /// Like [`line`](Self::line), with a `separator` before its text.
+    /// Like [`line`](Self::line), but puts `separator` before the SQL instead of a space.
     pub(crate) fn describe(&self, separator: &str) -> String {
         let mut line = self.role.to_owned();
         line.extend(
@@ -172,7 +197,9 @@ impl StatementView {
     }
 }
 
-/// Returns the [place](StatementView::place) that a report shows for a check or an act.
+/// Returns the [source line](StatementView::place) that a report shows for a statement that is at
+/// fault. If the analysis has not chosen one, it is the view for which a framework has sent the
+/// statement, or else the innermost frame of its call stack.
 fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'a StackFrame> {
     let nearest = || {
         let stack = violation.stacks.get(&blamed.event)?;
@@ -184,8 +211,10 @@ fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'
     blamed.place.as_ref().or_else(nearest)
 }
 
-/// Returns the source line at which a violation is reported: that of its [`Site`], or else that of its
-/// first check or act. Without a blame, only a stated property has one: the last of its [`offending_steps`].
+/// Returns the source line at which a violation is reported. This is the line that [`Site`]
+/// chooses, or else that of one of the first two statements at fault. If no statements are known to
+/// be at fault, only the violation of a property that the user has stated has a line, namely that
+/// of the last of its [`offending_steps`].
 pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
     let Some(blame) = violation.blame.first() else {
         return offending_steps(violation).pop().map(|(_, call)| call);
@@ -204,8 +233,9 @@ pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
         .or_else(|| place(violation, &blame.act))
 }
 
-/// Returns the statements that break a property which the user has stated, each with its source line.
-/// No result need have gone stale for that. A finding of the built-in checks has none.
+/// Returns the statements that violate a property which the user has stated, each with its source
+/// line. Such a violation need not involve a stale read. The result is empty for a violation of a
+/// built-in check.
 pub(crate) fn offending_steps(violation: &Violation) -> Vec<(&Event, &StackFrame)> {
     if violation.finding.is_some() {
         return Vec::new();
@@ -218,12 +248,14 @@ pub(crate) fn offending_steps(violation: &Violation) -> Vec<(&Event, &StackFrame
     steps.into_iter().filter_map(located).collect()
 }
 
-/// Returns the label of the process of a session. That of its second session ends with `/2`.
+/// Returns the label of the process to which a session belongs. For example, the second connection
+/// of `worker` has the label `worker/2`, for which this returns `worker`.
 pub(crate) fn process(session: &str) -> &str {
     session.split('/').next().unwrap_or_default()
 }
 
-/// Returns the process that runs between the statements of a blame, unless several do.
+/// Returns the other process that runs between the two statements of `blame`. Returns `None` if no
+/// other process does, or if several do.
 fn sole_other<'a>(violation: &'a Violation, blame: &Blame) -> Option<&'a str> {
     let events = violation
         .schedule
@@ -236,7 +268,8 @@ fn sole_other<'a>(violation: &'a Violation, blame: &Blame) -> Option<&'a str> {
     others.all(|other| other == first).then_some(first)
 }
 
-/// Returns whether a side of a deadlock is in the way by its request for a lock, and not by one that it holds.
+/// Returns whether one side of a deadlock blocks the other merely by being ahead of it in the queue
+/// for a lock, and not by holding a lock.
 fn is_only_queued(violation: &Violation, blame: &Blame) -> bool {
     let pattern = violation
         .trace
@@ -246,17 +279,20 @@ fn is_only_queued(violation: &Violation, blame: &Blame) -> bool {
 }
 
 impl BlameView {
-    /// Returns the checks and acts of a violation.
+    /// Returns all pairs of statements that are at fault in a violation.
     pub fn all(violation: &Violation) -> Vec<BlameView> {
         let view = |blame| BlameView::new(violation, blame);
         violation.blame.iter().filter_map(view).collect()
     }
 
-    /// Like [`all`](Self::all), but returns none unless they can stand in for the steps of the run.
+    /// Like [`all`](Self::all), but returns nothing unless these statements explain the violation
+    /// well enough to replace the list of all steps in a report.
     ///
-    /// A script is short, and its author knows it by its steps. A run with a fault, or of workers that
-    /// never exit, has a history that two statements do not tell. Nor do they tell the modes of table
-    /// locks, or whether one is held or only requested.
+    /// They do not for a scenario file, which is short, and whose author thinks in terms of its
+    /// steps. They also do not if the run has a fault such as a crash, or has workers that never
+    /// exit, because the earlier history then matters. Finally, they do not if a statement waits
+    /// for a table lock, because two statements show neither the lock modes nor whether a lock is
+    /// held or only requested.
     pub(crate) fn summary(violation: &Violation) -> Vec<BlameView> {
         let is_program = violation
             .blame
@@ -306,7 +342,8 @@ impl BlameView {
         });
         let mut act = StatementView::new(violation, &blame.act, second)?;
         let has_failed = act.frame.outcome.iter().any(|o| o.tone == Tone::Failed);
-        // That the survivor goes on after the deadlock is beside the point.
+        // The statement that was not aborted is shown as waiting. Its later success is irrelevant
+        // to the deadlock.
         if blame.kind == BlameKind::Deadlock && !has_failed {
             act.frame = Frame::from_event(&violation.schedule.events[act.event]);
         }
@@ -321,7 +358,8 @@ impl BlameView {
         })
     }
 
-    /// Returns the check, if the blame [has one](has_check), and then the act.
+    /// Returns the stale read, unless the value [came from a cache](has_check), and then the
+    /// statement that relied on it.
     pub fn statements(&self) -> impl Iterator<Item = &StatementView> {
         let check = self.has_check.then_some(&self.check);
         check.into_iter().chain([&self.act])
@@ -336,7 +374,9 @@ fn join(answers: &[String]) -> String {
     }
 }
 
-/// Returns whether the same requests got other answers in the serial run, apart from their order.
+/// Returns whether the requests got other statuses when they ran one after another (`serial`) than
+/// when they ran concurrently (`answers`). The order of the statuses does not matter. Returns false
+/// if the two runs have different numbers of requests.
 fn answers_differ(answers: &[String], serial: &[String]) -> bool {
     let sorted = |answers: &[String]| {
         let mut sorted = answers.to_vec();
@@ -346,7 +386,9 @@ fn answers_differ(answers: &[String], serial: &[String]) -> bool {
     serial.len() == answers.len() && sorted(serial) != sorted(answers)
 }
 
-/// Says what concurrent requests got, as in `INTRODUCTION: 201 and 201. One after another: 201 and 409.`
+/// Says which statuses concurrent requests got, as in `INTRODUCTION: 201 and 201.` If they get
+/// other statuses when they run one after another (`serial`), it adds a sentence such as
+/// `One after another: 201 and 409.`
 pub(crate) fn short_answers(introduction: &str, answers: &[String], serial: &[String]) -> String {
     let mut text = match answers {
         [] => format!("{introduction}."),
@@ -358,8 +400,10 @@ pub(crate) fn short_answers(introduction: &str, answers: &[String], serial: &[St
     text
 }
 
-/// Returns a sentence with the answers of the serial run, after a space. It is empty unless the same
-/// requests got other answers in it. If `may_depend_on_order`, it says that it describes only one order.
+/// Returns a sentence, with a leading space, that gives the statuses of the requests when they run
+/// one after another (`serial`). It is empty unless those differ from the concurrent `answers`.
+/// With `may_depend_on_order`, the sentence adds that it describes only one of the possible orders
+/// of the requests.
 #[cfg(any(feature = "html", test))]
 fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bool) -> String {
     let order = if may_depend_on_order {
@@ -376,10 +420,11 @@ fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bo
     }
 }
 
-/// Says what concurrent HTTP requests got, and what they get in the closest serial run.
+/// Says which statuses concurrent HTTP requests got, and which they get in the most similar run in
+/// which they run one after another.
 ///
-/// `routes` are those of a race of a scan, whose requests have the labels `request-1` and `request-2`.
-/// Otherwise there are none.
+/// In a scan, `routes` has the routes of the two requests, which are labeled `request-1` and
+/// `request-2`, or one route if a request was sent twice. For other commands, it is empty.
 #[cfg(any(feature = "html", test))]
 pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) -> Option<String> {
     let concurrent = match (routes, answers) {
@@ -398,8 +443,8 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
     Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
-/// Returns a place as `path:line`. One in a published crate starts at the directory of that crate, as in
-/// `queue-1.2.0/src/job.rs:7`.
+/// Returns a source location as `path:line`. For a file of a published Rust crate, the path starts
+/// at the directory of that crate, as in `queue-1.2.0/src/job.rs:7`.
 fn short_place(place: &StackFrame) -> String {
     let own = place.to_string();
     let is_rust = std::path::Path::new(&place.path)
@@ -411,10 +456,12 @@ fn short_place(place: &StackFrame) -> String {
         .unwrap_or(own)
 }
 
-/// Returns the one line that identifies a statement in a run with these `stacks`.
+/// Returns the source location that best distinguishes a statement from the others in a run with
+/// these call `stacks`.
 ///
-/// That is its place, unless the place sends statements through several lines of packages, as
-/// the line that starts a worker does. It is then the line in the package.
+/// That is usually `place`, the line in the application. But one such line can lead to many
+/// statements, as the line that starts a library's worker does. If it sends statements through
+/// several different lines of packages, the line in the package is returned instead.
 pub fn distinct_place(place: &StackFrame, stacks: &BTreeMap<usize, CallStack>) -> String {
     let mut calls = stacks.values().filter_map(|stack| stack.first());
     let is_shared = calls.any(|other| {
@@ -424,8 +471,9 @@ pub fn distinct_place(place: &StackFrame, stacks: &BTreeMap<usize, CallStack>) -
     in_package.unwrap_or_else(|| short_place(place))
 }
 
-/// Returns the line of an installed package that has sent the statement of a place, unless that is the
-/// place itself, as when the whole application is installed.
+/// Returns the line of an installed package through which the line `place` has sent its statement.
+/// Returns `None` if there is none, or if it is `place` itself, as when the whole application is
+/// installed as a package.
 pub(crate) fn through(place: &StackFrame) -> Option<&String> {
     let own = place.to_string();
     place.library.as_ref().filter(|line| !own.ends_with(*line))
@@ -466,7 +514,8 @@ mod tests {
             " Sent one after another, both get 200."
         );
         assert_eq!(told("404 200", "200 404"), "");
-        // This serial run lacks a request that gave way.
+        // This serial run omits a request that was rejected in the concurrent run, so the two lists
+        // cannot be compared.
         assert_eq!(told("200 409", "200"), "");
     }
 

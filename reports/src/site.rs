@@ -23,7 +23,8 @@ const PACKAGE_DIRECTORIES: [&str; 3] = ["site-packages", "dist-packages", "node_
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// The check or the act is a line of the project, or its lines are unknown.
+    /// The stale read or the statement that relied on it is in the project's own code, or the
+    /// source lines of the race are unknown.
     Error,
     /// The races lie entirely in libraries. This never fails a scan.
     Note,
@@ -39,16 +40,21 @@ impl Level {
     }
 }
 
-/// The name of a race. It describes the code and not the outcome, because that varies with the tests.
+/// The category under which a race is reported. It describes the code and not the outcome, because
+/// the outcome varies with the tests.
+///
+/// Most races have a *check*, a read whose result went stale, and an *act*, the statement that
+/// relied on that result. Their rule follows from the act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// The act inserts a row.
+    /// An `INSERT` relies on a stale read.
     CheckThenInsert,
-    /// The act updates a row, or is a statement such as `COMMIT` or `CALL`.
+    /// An `UPDATE`, or a statement such as `COMMIT` or `CALL`, relies on a stale read.
     CheckThenUpdate,
-    /// The act deletes a row.
+    /// A `DELETE` relies on a stale read.
     CheckThenDelete,
-    /// The act is a query.
+    /// A query relies on an earlier statement whose result no longer applies, as when it fetches a
+    /// row that another request has just deleted.
     CheckThenRead,
     /// Another request runs between two writes that must not be separated.
     SplitWrite,
@@ -114,17 +120,18 @@ impl fmt::Display for Rule {
 /// Whose code sends a statement, or contains a race.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// The project, at this line.
+    /// The project's own code, at this line.
     Project(StackFrame),
     /// A framework or another installed package, with its name, such as `django`.
     Library(String),
-    /// The call stacks are missing, or do not tell.
+    /// The call stacks are missing, or show neither a line of the project nor a library.
     Unknown,
 }
 
 impl Owner {
-    /// Returns the owner of a check or an act. A race in a library does not fail a scan, so that answer
-    /// needs a stack which shows the library.
+    /// Returns whose code has sent a statement that is at fault. A race in a library does not fail
+    /// a scan, so the result is `Library` only if a call stack positively shows the library.
+    /// Otherwise it is `Unknown`.
     pub(crate) fn of(statement: &BlamedStatement, stacks: &BTreeMap<usize, CallStack>) -> Owner {
         if let Some(place) = statement
             .place
@@ -139,11 +146,13 @@ impl Owner {
     }
 }
 
-/// Returns whether a frame is in an installed library. A stack has such a frame if it has none of the project.
+/// Returns whether a stack frame is in an installed library, and not in the project. Call stacks
+/// normally omit libraries, but a stack can have such a frame if it has no frame of the project.
 ///
-/// Wherever the package is installed, a call in it names the library that sends the statement, which is usually
-/// the frame itself. A call that names none belongs to the application, even if the application is installed,
-/// as with `node node_modules/shop/server.js`.
+/// The path alone cannot decide this. Wherever a library is installed, a frame in it has `library`
+/// set to the line that sends the statement, which is usually the frame itself. A call without
+/// `library` belongs to the application, even if the application is installed as a package, as with
+/// `node node_modules/shop/server.js`.
 pub(crate) fn is_installed(frame: &StackFrame) -> bool {
     let mut directories = frame.path.split('/');
     let is_in_package = directories.any(|name| PACKAGE_DIRECTORIES.contains(&name));
@@ -153,10 +162,12 @@ pub(crate) fn is_installed(frame: &StackFrame) -> bool {
     }
 }
 
-/// Returns the project's innermost call that leads to an act without a place, such as `serializer.save()`,
-/// if the check has no calls, as with a value from the cache or the session.
+/// Finds a line of the project for a write that a library makes, such as the call
+/// `serializer.save()`. It applies only if the write has no source line yet, and the stale value it
+/// relied on was not read by a call of the project, as with a value from the cache or the session.
 ///
-/// Such an act is normally placed in the function that leads to both statements, which is unknown here.
+/// Such a write is normally reported in the function that leads to both the read and the write. No
+/// such function is known here, so the project's innermost call that leads to the write is used.
 fn call_of_act<'a>(pair: &Blame, stacks: &'a BTreeMap<usize, CallStack>) -> Option<&'a StackFrame> {
     let check = stacks.get(&pair.check.event)?;
     if pair.act.place.is_some() || (has_check(pair) && !calls(check).is_empty()) {
@@ -214,14 +225,16 @@ pub struct Site {
 }
 
 impl Site {
-    /// Returns the site of a violation.
+    /// Returns the rule of a violation, and the source line at which it is reported.
     pub fn of(violation: &Violation) -> Site {
         let kind = violation.finding.as_ref().map(|finding| finding.kind);
         let kind = kind.unwrap_or(FindingKind::Failed);
         Site::new(kind, &violation.blame, &violation.stacks)
     }
 
-    /// Returns the site of a race with these checks and acts. `stacks` are the call stacks of its events.
+    /// Returns the rule of a race, and the source line at which it is reported. `blame` has the
+    /// pairs of statements that are at fault, and `stacks` has the call stack of each event.
+    /// Without any such pair, the rule is named after `kind`, and the line is unknown.
     pub fn new(kind: FindingKind, blame: &[Blame], stacks: &BTreeMap<usize, CallStack>) -> Site {
         let pairs = blame.iter().filter_map(|pair| {
             let rule = Rule::of(pair);
@@ -232,8 +245,9 @@ impl Site {
                     table: pair.act.table.clone(),
                 });
             }
-            // The check of an insert states the condition that the race has got past. Any other check
-            // is often a getter that many routes share.
+            // A race on an insert is reported at the stale read, because that states the condition
+            // which was violated, such as "no such row exists". Other races are reported at the
+            // write, because their read is often in a getter that many routes share.
             let preferred = match rule {
                 Rule::CheckThenInsert if has_check(pair) => [&pair.check, &pair.act],
                 _ => [&pair.act, &pair.check],
@@ -246,7 +260,8 @@ impl Site {
             sites.into_iter().min_by_key(Site::precedence)
         });
         let chosen = pairs.min_by_key(|site| {
-            // Either side of a deadlock can be its victim, and that must not move the finding.
+            // The server can abort either side of a deadlock, and that choice must not change the
+            // reported line.
             let line = site.line().filter(|_| site.rule == Rule::Deadlock);
             (site.precedence(), line.map(|at| (at.path.clone(), at.line)))
         });
@@ -257,7 +272,9 @@ impl Site {
         })
     }
 
-    /// Ranks the statements of a race, so that it belongs to a library only if all of them do.
+    /// Ranks the candidates for the reported line of a race, where the lowest wins. A line of the
+    /// project comes first and a library last, so that a race is attributed to a library only if
+    /// all of its statements are in libraries.
     fn precedence(&self) -> u8 {
         match self.owner {
             Owner::Project(_) => 0,
@@ -274,7 +291,8 @@ impl Site {
         }
     }
 
-    /// Returns whether `rowlock: ignore[RULE]` is on the reported line, or in the comment directly above it.
+    /// Returns whether `rowlock: ignore[RULE]` is on the reported line, or in the comment directly
+    /// above it.
     pub fn is_ignored(&self) -> bool {
         let Some(frame) = self.line() else {
             return false;
@@ -289,8 +307,8 @@ impl Site {
             .any(|name| name.trim() == self.rule.name())
     }
 
-    /// Returns the comment that would accept the race, in the syntax of its file. Returns `None` if the
-    /// reported line is unknown or cannot be read.
+    /// Returns the comment that would accept the race, in the syntax of its file. Returns `None` if
+    /// the reported line is unknown or cannot be read.
     pub fn ignore_comment(&self) -> Option<String> {
         let frame = self.line().filter(|frame| !frame.excerpt.is_empty())?;
         let start = comment_starts(&frame.path)[0];
@@ -318,7 +336,9 @@ pub(crate) mod tests {
         Some(frame("views.py", line, None))
     }
 
-    /// Returns the site of pairs of a check and an act, each of which has a stack of at most one frame.
+    /// Returns the rule and line for a race in which `frames` alternates between the frames of
+    /// stale reads and those of the statements that relied on them. Each statement has a stack of
+    /// at most that one frame.
     fn site(kind: BlameKind, verb: Verb, frames: &[Option<StackFrame>]) -> Site {
         let statement = |event: usize| BlamedStatement {
             place: frames[event]
@@ -417,7 +437,7 @@ pub(crate) mod tests {
                 ..frame("views.py", 3, Some("rest/serializers.py:7"))
             };
             let stacks = BTreeMap::from([(0, vec![session.clone()]), (1, vec![call])]);
-            // A check that repeats the act stands for the cache.
+            // If the check is the same event as the act (1), the stale value came from the cache.
             for check in [0, 1] {
                 let blame = Blame {
                     kind: BlameKind::StaleRead,

@@ -1,12 +1,13 @@
-//! Adapts the tables of tests on SQLite to the server of the races.
+//! Adapts the tables of tests that run on SQLite to the database server on which the races run.
 //!
-//! SQLite accepts definitions and values that other servers refuse ("Quirks, Caveats, and Gotchas In
-//! SQLite" in its manual). Only the server knows which, so it gets the statements one by one after a
-//! race could not start. A refusal costs as little as it can without inventing a race:
+//! SQLite accepts definitions and values that other servers reject ("Quirks, Caveats, and Gotchas
+//! In SQLite" in its manual). Only the server can say which, so after a race has failed to start,
+//! it gets the statements one by one. For each rejected statement, the scan makes the smallest
+//! change that cannot cause a false finding:
 //!
-//! - A foreign key or an index that is not unique is left out.
+//! - A foreign key, or an index that is not unique, is omitted.
 //! - A table with a value that does not fit gets columns as wide as those of SQLite.
-//! - Any other refusal leaves out its table, and so the requests that use it.
+//! - After any other error, the whole table is omitted, and the requests that use it are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,17 +45,21 @@ DO $$ DECLARE statement text; BEGIN
     LOOP EXECUTE statement; END LOOP;
 END $$";
 
-/// The changes that make a server accept one schema. Tables have their folded names.
+/// The changes that make a database server accept a schema and rows that come from SQLite. Tables
+/// are identified by their case-folded names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Adaptation {
-    /// The statements that the races can do without, each with its error.
+    /// The rejected schema statements that can be omitted without omitting a table, such as one
+    /// that adds a foreign key. Each has its error message.
     dispensable: BTreeMap<String, String>,
     widened: BTreeSet<String>,
     /// The tables that cannot be created, each with the first error.
     undefined: BTreeMap<String, String>,
-    /// Those that cannot hold the rows of the state that was loaded last.
+    /// The tables that are omitted because the server has rejected their rows in the most recently
+    /// loaded database. Each has its error message.
     unfilled: BTreeMap<String, String>,
-    /// The statements that the races can do without, and that were refused once those had been left out.
+    /// The statements that were rejected only after the tables in `unfilled` had been omitted, such
+    /// as a foreign key that refers to one of them. Each has its error message.
     dependent: BTreeMap<String, String>,
 }
 
@@ -65,7 +70,7 @@ fn table_of(statement: &Statement<'_>) -> Option<String> {
         "insert" => statement.table(),
         "create" | "alter" if statement.is(1, &["table"]) => after("table"),
         "create" if statement.is(1, &["index", "unique"]) => after("on"),
-        // It sets the sequence of the table that its first string names.
+        // This is `SELECT setval(...)`, whose first string names the table of the sequence.
         "select" => {
             let mut tokens = statement.tokens().iter();
             let name = statement.string(tokens.position(|t| matches!(t, Token::Text(_)))?)?;
@@ -76,13 +81,15 @@ fn table_of(statement: &Statement<'_>) -> Option<String> {
     table.map(|table| table.name)
 }
 
-/// Returns whether a statement adds a plain index, or a foreign key, which SQLite does not enforce by default.
+/// Returns whether a statement adds a plain index, or a foreign key, which SQLite does not enforce
+/// by default.
 fn is_dispensable(statement: &Statement<'_>) -> bool {
     statement.is_phrase(0, &["create", "index"])
         || (statement.is(0, &["alter"]) && statement.has_phrase(&["foreign", "key"]))
 }
 
-/// Stores the error of a table or a statement, and returns true, unless it has one already.
+/// Stores `error` under `key`, which is a table or a statement, unless that key already has an
+/// error. Returns whether the error was stored.
 fn add_first_error(errors: &mut BTreeMap<String, String>, key: String, error: &DbError) -> bool {
     let is_first = !errors.contains_key(&key);
     errors.entry(key).or_insert(error.message.to_string());
@@ -90,13 +97,16 @@ fn add_first_error(errors: &mut BTreeMap<String, String>, key: String, error: &D
 }
 
 impl Adaptation {
-    /// Forgets the tables that were left out only because of the rows of one state.
+    /// Forgets the tables and statements that were omitted only because the server has rejected the
+    /// rows of one test. The rows of another test may load.
     pub(super) fn forget_rows(&mut self) {
         self.unfilled.clear();
         self.dependent.clear();
     }
 
-    /// Loads a state until the server accepts it. Returns whether that has needed a further change.
+    /// Loads the schema and the rows of `state` repeatedly, and after each attempt omits or widens
+    /// what the server has rejected, until no error leads to a further change. Returns whether any
+    /// change was added.
     pub(super) fn learn<E>(&mut self, state: &State, load: Load<'_, E>) -> Result<bool, E> {
         let mut has_changed = false;
         loop {
@@ -111,7 +121,8 @@ impl Adaptation {
                     .as_ref()
                     .is_some_and(|error| self.refuse_definition(sql, error, state.database));
             }
-            // The errors of the rows may only follow from those.
+            // Errors in the rows may be mere consequences of errors in the schema, so they are
+            // examined only once the schema loads.
             if !has_learned {
                 let was_widened = self.widened.clone();
                 for (sql, error) in rows.iter().zip(errors) {
@@ -127,7 +138,8 @@ impl Adaptation {
         }
     }
 
-    /// Returns whether the error has led to a change.
+    /// Handles the server's `error` for a statement of the schema, by omitting that statement or
+    /// its whole table from now on. Returns whether this is a new change.
     fn refuse_definition(&mut self, sql: &str, error: &DbError, dialect: Dialect) -> bool {
         let Some(statement) = Statement::parse(sql, dialect) else {
             return false;
@@ -139,13 +151,16 @@ impl Adaptation {
         };
         let (refused, key) = match table_of(&statement) {
             Some(table) if !is_dispensable(&statement) => (tables, table),
-            // A table that needs a refused type or extension is refused too.
+            // Omitting a type or an extension is safe, because a table that needs it is then
+            // rejected too.
             _ => (statements, sql.trim().to_owned()),
         };
         add_first_error(refused, key, error)
     }
 
-    /// Returns whether the error has led to a change.
+    /// Handles the server's `error` for a statement that loads rows. If a value does not fit, the
+    /// columns of its table are widened, unless the table is in `was_widened`. Otherwise the table
+    /// is omitted. Returns whether this is a new change.
     fn refuse_rows(
         &mut self,
         sql: &str,
@@ -171,7 +186,8 @@ impl Adaptation {
         self.omitted().any(|(omitted, _)| omitted == table)
     }
 
-    /// Returns a state without the statements that the server has refused.
+    /// Returns a copy of `state` without the tables and statements that the server has rejected,
+    /// and with wider columns where values did not fit.
     pub(super) fn apply(&self, state: &State) -> State {
         let keep = |script: &str| {
             let mut kept = String::new();
@@ -203,7 +219,8 @@ impl Adaptation {
         adapted
     }
 
-    /// Returns the reason that requests cannot be raced, if one has used a table that is left out.
+    /// Returns why `requests` cannot be raced, if one of them uses a table that is omitted because
+    /// the server has rejected it.
     pub(super) fn obstacle(&self, requests: &[Arc<Captured>], database: Dialect) -> Option<Reason> {
         let statements = requests.iter().flat_map(|request| &request.statements);
         let used = BTreeSet::from_iter(statements.flat_map(|sql| names(sql, Dialect::Sqlite)));
@@ -216,7 +233,8 @@ impl Adaptation {
         })
     }
 
-    /// Returns a remark on each foreign key that is left out although its tables are there.
+    /// Returns a remark for the report on each foreign key that the server has rejected although
+    /// both of its tables exist.
     pub(super) fn notes(&self, database: Dialect) -> impl Iterator<Item = String> {
         self.dispensable.iter().filter_map(move |(sql, error)| {
             let statement = Statement::parse(sql, database)?;
@@ -258,8 +276,9 @@ mod tests {
         }
     }
 
-    /// Adapts the tables to a server that answers the statements with this text by an error. Returns the
-    /// scripts too.
+    /// Adapts the test schema to a fake server that rejects each statement containing `text` with
+    /// the SQLSTATE `code`. Returns the adaptation, and the resulting SQL for the schema and the
+    /// rows.
     fn adapt(text: &str, code: &str) -> (Adaptation, String) {
         let state = state();
         let mut load = |schema: &[&str], rows: &[&str]| {

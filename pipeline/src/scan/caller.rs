@@ -1,26 +1,35 @@
-//! Decides whether a finding of a direct call rests on an assumption about its caller.
+//! Decides whether a race between direct calls of a function might be prevented by the function's
+//! real caller.
 //!
-//! In a race, the scan calls a function without any lock. A caller in production that no test runs may hold
-//! one, and no recording can show that.
+//! In a race, the scan calls the function without any lock. In production, a caller that no test
+//! runs may hold one, and no recording can show that.
 
 use rowlock_model::blame::{Blame, BlamedStatement};
 use rowlock_reports::scan::MISSING_ROW;
 
-/// What a direct call leaves to its caller. The default, as for a request, is nothing.
+/// The signs that a directly called function relies on its caller for locking. The default value
+/// has none, and is used for HTTP requests.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Caller {
-    /// Whether the function is made to be a part of a larger transaction: it is private, gets a session, or
-    /// leaves its commit to the caller.
+    /// Whether the function seems designed to run inside its caller's transaction: it is private,
+    /// gets an ORM session as an argument, or leaves the commit to its caller.
     is_internal: bool,
-    /// The name and the line of the function's definition, if the scan loads model objects for it. Those
-    /// queries have this place in their call stacks.
+    /// The name of the function and the line of its definition, if the scan itself loads the model
+    /// objects that it passes as arguments. The call stacks of those loading queries point at this
+    /// line.
     loads_at: Option<(String, u32)>,
 }
 
 impl Caller {
-    /// Returns whether a race with these checks and acts may be the caller's to prevent. Without any, the stale
-    /// read is unknown, and may be the scan's own. Likewise, only that read refuses a call with [`MISSING_ROW`]
-    /// among the `serial_answers`.
+    /// Returns whether a real caller might prevent a race by holding a lock. `blame` has the race's
+    /// stale reads, each with the statement that relied on it.
+    ///
+    /// This is the case if the function is internal, or if the race depends on the queries with
+    /// which the scan has loaded the arguments, since a real caller could load those with a lock.
+    /// The race depends on them if every pair in `blame` includes such a query, and is assumed to
+    /// if `blame` is empty. It also does if a call could not start when the two ran one after
+    /// another ([`MISSING_ROW`] among `serial_answers`), because only the scan's query has noticed
+    /// the missing row.
     pub(super) fn is_assumed_by(&self, blame: &[Blame], serial_answers: &[String]) -> bool {
         let Some((function, line)) = &self.loads_at else {
             return self.is_internal;

@@ -19,9 +19,11 @@ use super::state::State;
 #[derive(Clone, Debug)]
 pub(crate) struct Test {
     pub(crate) origin: Origin,
-    /// Its position in the order of the suite.
+    /// The position of the test in the order of the suite.
     pub(crate) position: usize,
-    /// A test that has not passed has requests only on the base of a change, where new tests often fail.
+    /// Whether the test has passed. The requests of a failed test are normally discarded. They are
+    /// kept only when the tests run on the base commit of a pull request, where new tests often
+    /// fail.
     pub(crate) has_passed: bool,
     pub(crate) wait: Wait,
     pub(crate) requests: Vec<Captured>,
@@ -31,9 +33,10 @@ pub(crate) struct Test {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) name: String,
-    /// A command line that scans it.
+    /// A command line that scans only this test.
     pub(crate) command: String,
-    /// The argument that adds it to the command line of another test, if one is needed.
+    /// The argument that adds this test to the `command` of another test, if one is needed. This is
+    /// for a race between requests from two tests.
     pub(crate) selector: Option<String>,
     /// The name of the option that selects a route.
     pub(crate) route_option: &'static str,
@@ -41,8 +44,8 @@ pub(crate) struct Origin {
 
 /// A request of a test, and what it did there.
 ///
-/// A direct [call](Self::is_call) of the application's code is a request too. Its route and its path are
-/// the name of the function, and its status stands for the way in which it has ended; see
+/// A direct [call](Self::is_call) of the application's code is a request too. Its route and its
+/// path are the name of the function, and its status encodes how the call has ended; see
 /// `python/src/rowlock/_scan/answers.py`.
 #[derive(Clone, Debug)]
 pub(crate) struct Captured {
@@ -51,42 +54,49 @@ pub(crate) struct Captured {
     pub(crate) path: String,
     /// The path with a placeholder for each parameter, such as `/orders/{id}/refund`.
     pub(crate) route: String,
-    /// The values that it carries, in no particular form: its path, its query and its body.
+    /// The path, the query string and the body of the request, joined into one text in which the
+    /// scan searches for values.
     pub(crate) input: String,
     /// The strings that the application's models list as the only valid ones for some column.
     pub(crate) choices: BTreeSet<String>,
-    /// A hash of its headers, which may be all that tells two users apart.
+    /// A hash of the request's headers. The requests of two users may differ in nothing else, as
+    /// when each has its own session cookie.
     pub(crate) headers: u64,
     /// The status of its response.
     pub(crate) status: u16,
-    /// The text of its statements, in which only names and keywords matter.
+    /// The SQL that the request has sent. It may have a driver's placeholders instead of values,
+    /// because the scan mainly needs its names and keywords.
     pub(crate) statements: Vec<String>,
-    /// Those of its statements whose connection had no open transaction, if the recorder can tell. A statement
-    /// between `BEGIN` and `COMMIT` is among them if it has taken another connection from a pool.
+    /// The statements that the request has sent on a connection without an open transaction, if the
+    /// recorder can determine that. A statement between `BEGIN` and `COMMIT` is among them if it
+    /// has used another connection from a pool.
     pub(crate) outside_transaction: Vec<String>,
-    /// Whether Rowlock denied it something while it was recorded, so that it may lack its writes.
+    /// Whether Rowlock's sandbox denied the application an operation during this request. The
+    /// request may then have failed before writes that it would normally make.
     pub(crate) was_denied: bool,
-    /// Identifies the mocked time and the overridden settings. Requests that differ in it are never
-    /// concurrent.
+    /// Identifies the mocked time and the overridden settings of the test during this request. Two
+    /// requests that differ in this value are never raced against each other.
     pub(crate) environment: String,
-    /// How to send it again, or why that is impossible. The reason is [`Reason::NotSentAgain`] if it has only
-    /// been noted.
+    /// How to send the request again, or why that is impossible. In the first run of the tests,
+    /// which only notes statements and reads no rows, the reason is [`Reason::NotSentAgain`].
     pub(crate) replay: Result<Replay, Reason>,
-    /// The functions that it has run, among those that have changed since the base.
+    /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
     pub(super) caller: Caller,
     pub(super) role: Role,
 }
 
-/// The part that a request plays in a [selection](super::selection).
+/// How a request relates to the [selection](super::selection) of the requests to race, which the
+/// scan makes after the first run of the tests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Role {
-    /// The note that it has left in the first pass.
+    /// Identifies the same request in the notes from the first run of the tests.
     pub(super) note: Option<NoteId>,
-    /// Its position in the order of the races, or `None` if it is only a partner of selected requests.
+    /// The priority of the request, where 0 races first. It is `None` if the request was not
+    /// selected, so that it races only as the second party of a selected request.
     pub(super) rank: Option<usize>,
-    /// Tells apart requests with the same statements that must each be raced, such as two that run different
-    /// changed functions.
+    /// Distinguishes requests that have the same route and statements but must each be raced, such
+    /// as two that run different changed functions of a pull request.
     pub(super) variant: String,
 }
 
@@ -101,28 +111,34 @@ impl Captured {
         format!("{} {}", self.method, self.route)
     }
 
-    /// Returns whether the test has called a task, a command or another function. A view that it has
-    /// called has the method of its request instead.
+    /// Returns whether this is a direct call of a task, a command or another function, and not an
+    /// HTTP request. A view that the test calls directly counts as an HTTP request, with the method
+    /// of the request object that it got.
     pub(crate) fn is_call(&self) -> bool {
         rowlock_oracle::is_call(&self.method)
     }
 
-    /// Returns whether its method is one that only asks for a page. Any other request is an *action*.
+    /// Returns whether the HTTP method is one that is meant only for reading. The scan calls such a
+    /// request a *page*, and any other request an *action*.
     pub(super) fn is_page(&self) -> bool {
         matches!(&*self.method, "GET" | "HEAD" | "OPTIONS")
     }
 
-    /// Returns whether it has written, or may have been kept from that. `usage` is that of its statements.
+    /// Returns whether the request has sent a statement that writes, or may have been prevented
+    /// from that because the sandbox denied it an operation. `usage` must be the analysis of its
+    /// statements.
     pub(super) fn writes(&self, usage: &Usage) -> bool {
         !usage.writes.is_empty() || self.was_denied
     }
 
-    /// Returns the names in its database, if its rows have been read.
+    /// Returns the names of the tables and columns in the request's database, if the request was
+    /// recorded with its rows.
     pub(super) fn vocabulary(&self) -> Option<&Vocabulary> {
         Some(&self.replay.as_ref().ok()?.state.vocabulary)
     }
 
-    /// Returns why it cannot be raced even if its test runs again.
+    /// Returns why the request cannot be raced. Returns `None` if it can, or if it only has to be
+    /// recorded in a later run of its test.
     pub(super) fn obstacle(&self) -> Option<&Reason> {
         let reason = self.replay.as_ref().err();
         reason.filter(|reason| **reason != Reason::NotSentAgain)
@@ -134,7 +150,8 @@ impl Captured {
     }
 }
 
-/// The state and the server for sending a request again.
+/// What is needed to send a request again: the database before it, and an application server that
+/// handles it.
 #[derive(Clone, Debug)]
 pub(crate) struct Replay {
     /// The database before the request.
@@ -145,14 +162,15 @@ pub(crate) struct Replay {
 /// An HTTP server that handles a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Handler {
-    /// The function [`PausedFork::FUNCTION`], which handles its own request whatever it receives.
+    /// A paused copy of the test process, which has the request in its memory. Its function
+    /// [`PausedFork::FUNCTION`] executes that request in response to any HTTP request.
     Fork(Arc<PausedFork>),
     /// The application's command, with its arguments, and the request to send to it.
     Command(Arc<[String]>, RacedRequest),
 }
 
-/// A copy of the test process that was made just before a request, and is a fork server. It exits
-/// once its socket is gone.
+/// A copy of the test process that was forked just before a request, and has been paused there. It
+/// forks again for each run of that request. It exits once its socket file has been removed.
 #[derive(Debug)]
 pub(crate) struct PausedFork {
     pub(crate) socket: PathBuf,
@@ -161,13 +179,15 @@ pub(crate) struct PausedFork {
 impl PausedFork {
     pub(crate) const FUNCTION: &str = "request";
 
-    /// The function that becomes a [`WarmForkServer`](rowlock_program::WarmForkServer).
+    /// The name of the function that makes a child of the paused process preload code and then
+    /// serve as a [`WarmForkServer`](rowlock_program::WarmForkServer), from which runs start
+    /// faster.
     pub(crate) const WARM_UP: &str = "warm-up";
 }
 
 impl Drop for PausedFork {
     fn drop(&mut self) {
-        // The test process also stops its forks when it ends.
+        // An error can be ignored, because the test process also stops its forks when it ends.
         let _ = std::fs::remove_file(&self.socket);
     }
 }

@@ -7,7 +7,8 @@ use rowlock_model::{Row, Value};
 use rowlock_oracle::{Table, compared_columns};
 use rowlock_real::search::{Layout, Layouts};
 
-/// The changes to the rows of one table. Without a primary key, an update is a deletion and an insertion.
+/// The changes to the rows of one table. Without a primary key, an update is a deletion and an
+/// insertion.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableChange {
     /// The name of the table.

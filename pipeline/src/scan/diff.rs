@@ -1,8 +1,9 @@
-//! Finds the files that a pull request changes, and makes a copy of the project without those changes.
+//! Finds the files that a pull request changes, and makes a copy of the project without those
+//! changes.
 //!
-//! The *base* is the merge base of `HEAD` and the reference that the user has named. The *change* is the
-//! difference between the base and the working directory, so it includes edits that are not committed.
-//! Nothing here writes to the user's working directory or repository.
+//! The *base* is the merge base of `HEAD` and the reference that the user has named. The *change*
+//! is the difference between the base and the working directory, so it includes edits that are not
+//! committed. Nothing here writes to the user's working directory or repository.
 
 mod copy;
 mod kind;
@@ -19,13 +20,15 @@ pub(super) use self::copy::{BaseCopy, BuildOutput, Entered};
 pub(super) use self::kind::FileKind;
 use crate::run::Failure;
 
-/// A file that differs between the base and the working directory.
+/// A file that differs between the working directory and the commit on which the pull request is
+/// based.
 #[derive(Debug)]
 pub(super) struct ChangedFile {
     /// The path from the top of the repository.
     pub(super) path: PathBuf,
     pub(super) kind: FileKind,
-    /// A temporary file with the content that it has in the base, unless it is new.
+    /// A temporary file with the content that this file has in the base commit. It is `None` if the
+    /// file is new.
     pub(super) original: Option<PathBuf>,
 }
 
@@ -35,22 +38,25 @@ impl ChangedFile {
     }
 }
 
-/// The difference between the working directory and the base.
+/// The difference between the working directory and the *base*, which is the merge base of `HEAD`
+/// and the reference that the user has named.
 #[derive(Debug)]
 pub(super) struct Change {
     /// The reference that the user has named, such as `origin/main`.
     pub(super) reference: String,
-    /// The hash of the base.
+    /// The hash of the merge base of `HEAD` and `reference`.
     pub(super) commit: String,
     /// The top directory of the repository.
     pub(super) root: PathBuf,
     pub(super) files: Vec<ChangedFile>,
-    /// Holds the originals, the copy of the project, and a private index for Git.
+    /// A temporary directory for the base versions of the changed files, the copy of the project,
+    /// and a private index for Git.
     scratch: TempDir,
 }
 
 impl Change {
-    /// Compares the repository that contains the directory `project` with its merge base with `reference`.
+    /// Compares the repository that contains the directory `project` with its merge base with
+    /// `reference`.
     ///
     /// # Errors
     /// Fails if Git is missing, if there is no repository, or if the clone lacks the base.
@@ -98,7 +104,7 @@ impl Change {
 
         let originals = self.scratch.path().join("originals");
         output(git().args(["read-tree", "--no-recurse-submodules", &self.commit]))?;
-        // The length of a command line is limited.
+        // The paths are passed in chunks, because the length of a command line is limited.
         for some in altered.chunks(256) {
             let prefix = format!("--prefix={}/", originals.display());
             output(git().args(["checkout-index", &prefix, "--"]).args(some))?;

@@ -16,7 +16,8 @@ use crate::Dialect;
 pub(super) fn schema(url: &str) -> Result<String, String> {
     let (url, password) = split_password(url)?;
     let dump = |program: &Path| pg_dump(program, &url, password.as_deref());
-    // The one on the PATH may be missing, or older than the server.
+    // The `pg_dump` on the PATH may be missing or older than the server, so that of an installed
+    // server is tried next.
     let dump = dump(Path::new("pg_dump")).or_else(|error| {
         crate::live::installed()
             .into_iter()
@@ -27,7 +28,8 @@ pub(super) fn schema(url: &str) -> Result<String, String> {
     Ok(without_user_mappings(dump))
 }
 
-/// Returns a URL that is safe on a command line, which other users can read, and its password.
+/// Splits a database URL into its password and the rest. Only the rest may appear on a command
+/// line, because other users of the machine can read that.
 fn split_password(text: &str) -> Result<(Url, Option<String>), String> {
     // The text may contain a password, so no message repeats it.
     let invalid = || "the URL of the tests' database is invalid".to_owned();
@@ -38,8 +40,8 @@ fn split_password(text: &str) -> Result<(Url, Option<String>), String> {
         return Err(invalid());
     }
     let mut url = Url::parse(text).map_err(|_| invalid())?;
-    // The recorders pass no other parameter that is a secret. libpq has no environment variable
-    // for this one.
+    // `sslpassword` is the only other secret that the test plugins can pass in a URL. libpq has no
+    // environment variable for it, so it would have to stay on the command line.
     if url.query_pairs().any(|(key, _)| key == "sslpassword") {
         return Err("`sslpassword` cannot be passed to pg_dump safely".to_owned());
     }

@@ -1,5 +1,6 @@
-//! Creates the PostgreSQL extensions that the tables of an application's models need. A migration or
-//! an administrator creates them for the application, so the models do not.
+//! Creates the PostgreSQL extensions that the tables of an application's ORM models need. In
+//! production, a migration or an administrator creates the extensions, so a schema that is
+//! generated from the models lacks them.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ const SUPPLIED: [(&str, &[&str]); 9] = [
         "uuid-ossp",
         &["uuid_generate_v1", "uuid_generate_v1mc", "uuid_generate_v4"],
     ),
-    // These index methods need them for columns of ordinary types.
+    // GIN and GiST indexes need these two extensions for columns of ordinary types.
     ("btree_gin", &["gin"]),
     ("btree_gist", &["gist"]),
 ];
@@ -68,8 +69,8 @@ pub(super) fn for_models(schema: &str) -> String {
         .collect()
 }
 
-/// Returns a script that creates those of SQLite's collations that a schema refers to (SQLite manual,
-/// "Collating Sequences"; PostgreSQL manual, "Nondeterministic Collations").
+/// Returns a script that creates those of SQLite's collations that a schema refers to (SQLite
+/// manual, "Collating Sequences"; PostgreSQL manual, "Nondeterministic Collations").
 pub(super) fn collations(schema: &str) -> String {
     let mut statements = BTreeSet::new();
     for statement in Statement::batch(schema, Dialect::Postgres) {

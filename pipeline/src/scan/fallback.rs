@@ -1,4 +1,5 @@
-//! Repeats a race or a probe from another initial database, if the first may have made it fail.
+//! Repeats a failed race or probe from a different initial database, if the way in which the scan
+//! has prepared the database may have caused the failure.
 
 use rowlock_real::proxy::ProxyError;
 use rowlock_reports::scan::{Coverage, RaceReport, Reason};
@@ -8,18 +9,21 @@ use super::spec::RaceSpec;
 use super::time_shift::TimeShift;
 use crate::run::Failure;
 
-/// A reason to try another initial database.
+/// A way in which the scan's preparation of the initial database may have made a race fail, and so
+/// a reason to try again from a different one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mismatch {
-    /// A request or a constraint may depend on the [times](super::time_shift) in the rows.
+    /// The scan has [moved the timestamps](super::time_shift) in the rows, or has kept some of
+    /// them, and a request or a constraint may depend on that choice.
     Times,
-    /// The server may have [refused](super::adaptation) tables that were translated from SQLite.
+    /// The server may have [rejected](super::adaptation) tables that were translated from SQLite.
     Schema,
 }
 
 impl Mismatch {
-    /// Returns the possible causes of a race's failure. A race with a finding is never repeated, since that
-    /// finding has been announced.
+    /// Returns the problems with the initial database that may have caused a race to be skipped or
+    /// cut short. There are none for a race with a finding. It is never repeated, since the user
+    /// has already been told of that finding.
     pub(super) fn of_race(report: &RaceReport) -> &'static [Mismatch] {
         use Reason::{Departed, Failed, Other, Simulator};
         match &report.coverage {
@@ -35,8 +39,10 @@ impl Mismatch {
         }
     }
 
-    /// Returns the possible causes of a probe's error. `is_new` is whether this thread has neither loaded nor
-    /// changed the schema. The rows at a limit are extrapolated, so the server may rightly refuse those.
+    /// Returns the problems with the initial database that may have caused the error of a probe,
+    /// which is a run of requests one after another. `is_new` is whether this thread has neither
+    /// loaded nor adapted the schema before. There are none if the scan has computed the rows in
+    /// order to approach a limit such as a quota, because the server may rightly reject such rows.
     pub(super) fn of_probe(
         error: Option<&ProxyError>,
         spec: &RaceSpec,
@@ -49,10 +55,12 @@ impl Mismatch {
     }
 }
 
-/// Calls `attempt` with one initial database after another, as long as it returns a mismatch that an untried
-/// database could resolve. Returns its last result, or the reason that the requests cannot run on this server.
+/// Calls `attempt` with one version of the initial database after another. It stops when `attempt`
+/// reports no [`Mismatch`] that an untried version could resolve. Returns the last result of
+/// `attempt`, or the reason why the requests cannot run on this server.
 ///
-/// `adaptation` has the known changes to the schema, and `adapt` asks the server whether it needs further ones.
+/// For tests on SQLite, `adaptation` has the changes to the schema that the server is known to
+/// need, and `adapt` asks the server whether it needs further ones.
 pub(super) fn try_databases<R, T>(
     racer: &mut R,
     spec: &RaceSpec,
@@ -145,8 +153,10 @@ mod tests {
     /// Two Unix times near the recording, of which the request names the first.
     const TIMES: [&str; 2] = ["1600000001", "1600000002"];
 
-    /// Describes each database that is tried by the number of its unmoved `times`, followed by `-` if it
-    /// lacks a table. The server refuses the table `refused`, and the request uses `seat`.
+    /// Simulates a race that always fails with `mismatches`, and lists the initial databases that
+    /// are tried. Each is shown as the number of `times` that have not been moved, followed by `-`
+    /// if it lacks the table `note`. The server rejects the table `refused`, and the request uses
+    /// the table `seat`.
     fn attempts(
         dialect: Dialect,
         times: &[&str],

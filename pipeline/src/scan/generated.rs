@@ -1,7 +1,10 @@
-//! Matches the values that the fixtures of two tests have generated, such as UUIDs and password hashes.
+//! Matches the values that the fixtures of two tests have generated, such as UUIDs and password
+//! hashes, so that requests from the two tests can race on one database.
 //!
-//! A request carries these values in its URL, its signed cookies and its memory, where they cannot be replaced.
-//! So a pair starts from the rows of one test, and a [`Swap`] shows the other request the values of its own test.
+//! A request carries these values in its URL, its signed cookies and its memory, where they cannot
+//! be replaced. So the race starts from the rows of one test. For the request of the other test,
+//! the proxy translates the values on their way to and from the database, according to a [`Swap`].
+//! That request therefore still sees the values of its own test.
 
 mod locks;
 
@@ -15,12 +18,12 @@ use rowlock_real::proxy::{Substitution, Swap};
 pub(super) use self::locks::may_lack_lock;
 use super::rival::keep_secret;
 
-/// The least number of random characters in a generated value. A swap replaces them wherever they occur, so they
-/// must not occur by chance.
+/// The minimum number of random characters in a generated value. The proxy replaces such a value
+/// wherever it occurs in SQL or results, so it must be too long to occur by chance.
 const RANDOM_LENGTH_MIN: usize = 8;
 
-/// A *word*, which is a part of a string that may have been generated. Its characters are those of hexadecimal
-/// numbers, Base64 and password hashes.
+/// Matches a *word*, which is a part of a string that is long enough to be a generated value. Its
+/// characters are those of hexadecimal numbers, Base64 and password hashes.
 static WORD: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = format!("[A-Za-z0-9+/_.$-]{{{RANDOM_LENGTH_MIN},}}");
     Regex::new(&pattern).expect("the pattern is valid")
@@ -33,7 +36,9 @@ static UUID: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Returns a text with the length of each [word](WORD) in its place, and appends those words to `words`.
+/// Replaces each possibly generated part of `text` (each match of [`WORD`]) by its length, and
+/// appends those parts to `words`. Two texts that differ only in generated values thus give the
+/// same result.
 pub(super) fn take_words<'a>(text: &'a str, words: &mut Vec<String>) -> Cow<'a, str> {
     WORD.replace_all(text, |found: &Captures<'_>| {
         words.push(found[0].to_owned());
@@ -43,8 +48,9 @@ pub(super) fn take_words<'a>(text: &'a str, words: &mut Vec<String>) -> Cow<'a, 
 
 /// Returns whether a text looks like random characters, and not like a name or a number.
 ///
-/// In random hexadecimal or Base64 text, almost every second character is a digit after a letter, a letter after
-/// a digit, or a capital after a small letter. In a name such as `AwaitingReview2`, few are.
+/// In random hexadecimal or Base64 text, almost every second character is a digit after a letter, a
+/// letter after a digit, or a capital after a small letter. In a name such as `AwaitingReview2`,
+/// few are.
 fn looks_random(text: &str) -> bool {
     let is_break = |pair: &&[u8]| {
         pair.iter().all(u8::is_ascii_alphanumeric)
@@ -54,8 +60,10 @@ fn looks_random(text: &str) -> bool {
     text.as_bytes().windows(2).filter(is_break).count() * 5 >= text.len()
 }
 
-/// Returns the generated parts of two different words of equal length, in each spelling that a program may send.
-/// Returns `None` if the words differ in something else.
+/// Compares two different strings of equal length from two tests, and returns the pairs of
+/// generated values in which they differ. A UUID is returned both with and without hyphens, since a
+/// program may send either. Returns `None` if the strings differ in something that does not look
+/// generated.
 fn generated_parts(ours: &str, theirs: &str) -> Option<Vec<[String; 2]>> {
     if !UUID.split(ours).eq(UUID.split(theirs)) {
         return random_parts(ours, theirs).map(|parts| vec![parts]);
@@ -75,8 +83,9 @@ fn spellings(uuid: &str) -> [String; 2] {
     [groups.concat(), groups.join("-")]
 }
 
-/// Returns two words of equal length without their common start and end, such as the name of a hash function.
-/// Returns `None` unless the rest is random.
+/// Removes the common prefix and suffix, such as the name of a hash function, from two strings of
+/// equal length, and returns what remains of each. Returns `None` unless those remainders look
+/// random.
 fn random_parts(ours: &str, theirs: &str) -> Option<[String; 2]> {
     let differs = |at: &usize| ours.as_bytes()[*at] != theirs.as_bytes()[*at];
     let positions = Vec::from_iter((0..ours.len()).filter(differs));
@@ -88,11 +97,13 @@ fn random_parts(ours: &str, theirs: &str) -> Option<[String; 2]> {
         .then_some(parts)
 }
 
-/// Returns the swap that turns each word of one test into the corresponding word of another test. The two words
-/// of each pair must have the same length. `is_common` tells whether the databases of both tests contain a text.
+/// Returns the substitutions that translate the generated values of one test into those of another.
+/// Each element of `words` has a string from the first test's rows and the corresponding string
+/// from the second's, which must have the same length. `is_common` returns whether the databases of
+/// both tests contain a text.
 ///
-/// Returns `None` if the tests differ in more than generated values. A value that both databases contain has not
-/// been generated: it may be the fixed key of a status, for example.
+/// Returns `None` if the tests differ in more than generated values. A value that both databases
+/// contain does not count as generated: it may be the fixed key of a status, for example.
 pub(super) fn swap(words: &BTreeSet<[&str; 2]>, is_common: impl Fn(&str) -> bool) -> Option<Swap> {
     let mut counterparts = BTreeMap::new();
     for [ours, theirs] in words.iter().filter(|[ours, theirs]| ours != theirs) {
@@ -103,15 +114,17 @@ pub(super) fn swap(words: &BTreeSet<[&str; 2]>, is_common: impl Fn(&str) -> bool
         Substitution::exact(ours, theirs).filter(|_| !is_common(ours) && !is_common(theirs))
     });
     let swap: Swap = substitutions.collect::<Option<_>>()?;
-    // This fails if a value has two counterparts, as when a row refers to another parent in each test.
+    // This fails if a value has two counterparts, as when a row refers to another parent in each
+    // test.
     let is_complete = words
         .iter()
         .all(|[ours, theirs]| swap.apply(ours) == *theirs);
     is_complete.then_some(swap)
 }
 
-/// Has the counterpart of each secret in the `rows` of one test masked. The other test may never have sent its own
-/// token, so nothing else shows that this is one.
+/// For each known secret in the `rows` of one test, registers the value that `swap` translates it
+/// to as a secret too, so that reports mask it. The other test may never have sent its own token in
+/// a request, in which case nothing else would identify that value as a secret.
 pub(super) fn keep_secrets(rows: &str, swap: &Swap) {
     for word in WORD.find_iter(rows).take_while(|_| !swap.is_empty()) {
         let counterpart = swap.apply(word.as_str());

@@ -1,10 +1,12 @@
-//! Moves the rows of a test to the last state in which a request can be repeated, such as the fourth of
-//! five allowed keys, so that it can race there.
+//! Finds a limit of the application, such as a quota, and constructs the rows just before it, so
+//! that a request can race there. For example, if a user may have five keys, the race starts when
+//! the user has four.
 //!
-//! Two real requests show what each further one changes. *State n* has those changes `n` times
-//! ([`forward`]). One request from a distant state shows whether there is a limit at all, and a bisection
-//! finds it. Real requests then have to confirm both the limit and the extrapolation. If they refute the latter,
-//! a small limit is reached by sending the requests.
+//! The request is sent twice, which shows what each further request would change. *State n* is the
+//! test's database with those changes extrapolated to `n` requests ([`forward`]). One request from
+//! a state with a very large `n` shows whether there is a limit at all, and a bisection finds it.
+//! Real requests then have to confirm both the limit and the extrapolation. If the extrapolation
+//! turns out to be wrong, a small limit is reached by really sending that many requests.
 
 mod forward;
 mod script;
@@ -24,7 +26,8 @@ use super::race::Probed;
 use super::results::Gap;
 use super::spec::{ProbeSpec, RaceSpec};
 
-/// The greatest number of real requests that make a state whose extrapolation has been refuted.
+/// The maximum number of requests that are really sent in order to reach a limit, if extrapolating
+/// their changes has given wrong rows.
 const REPETITIONS_MAX: u64 = 20;
 
 /// One kind of change to a table.
@@ -36,7 +39,8 @@ enum Effect {
     Update(usize),
 }
 
-/// The status of a request and the kinds of its changes, which stay the same until it reaches a limit.
+/// The status of a request and the kinds of its changes to each table. These stay the same when the
+/// request is repeated, until it reaches a limit of the application, such as a quota.
 #[derive(Debug, PartialEq, Eq)]
 struct Behavior {
     status: Option<u16>,
@@ -58,8 +62,9 @@ impl Behavior {
     }
 }
 
-/// Returns the positions at which two versions of a row differ, apart from times. Whether one in whole
-/// seconds changes is a matter of chance.
+/// Returns the positions of the columns in which two versions of a row differ, apart from columns
+/// that hold times. Whether a time in whole seconds changes between two requests is a matter of
+/// chance.
 fn changed_columns([old, new]: [&Row; 2], now_micros: i64) -> impl Iterator<Item = usize> {
     (0..new.len()).filter(move |at| {
         let are_times = [old, new].map(|row| trend::is_time(&row[*at], now_micros));
@@ -67,7 +72,8 @@ fn changed_columns([old, new]: [&Row; 2], now_micros: i64) -> impl Iterator<Item
     })
 }
 
-/// Returns what the two requests of a probe have done, without the updates that only set a time.
+/// Returns the changes that two requests have made when they were sent one after another
+/// (`probed`). Updates that only set a time are omitted.
 fn observe(prober: &Prober<'_, '_>, spec: &RaceSpec, probed: &Probed) -> Observation {
     let now_micros = probed.shift.now_micros();
     let changes = [0, 1].map(|turn| {
@@ -98,8 +104,9 @@ fn effects_of(change: &TableChange, now_micros: i64) -> Vec<Effect> {
     effects
 }
 
-/// Returns the last number from `low` and below `high` that `holds`, given that the former does and the
-/// latter does not. Most limits are small, so it doubles before it bisects.
+/// Returns the greatest number in `low..high` for which `holds` is true, given that it is true for
+/// `low` and false for `high`. Most limits of applications are small, so the search doubles `low`
+/// before it bisects.
 fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool) -> u64 {
     while high - low > 1 {
         let next = (low * 2).clamp(low + 1, low + (high - low) / 2);
@@ -112,8 +119,10 @@ fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool)
     low
 }
 
-/// Returns the race of a request whose test is just before a limit, if it has been left out as being like
-/// one that is not.
+/// Handles a request whose test is already just before a limit: sent twice in a row (`twice`), it
+/// is rejected the second time. Returns the race of that request against itself, if that race was
+/// not planned because a similar request of another test had been raced. Only the first such
+/// request among similar ones gets this extra race.
 pub(super) fn in_test(
     prober: &Prober<'_, '_>,
     probe: &ProbeSpec,
@@ -125,8 +134,10 @@ pub(super) fn in_test(
     (is_first && !probe.is_raced).then(|| spec.clone())
 }
 
-/// Returns a race with its rows moved to just before a limit, unless it has none or an earlier race has been
-/// moved to it. `twice` is the probe of both its requests.
+/// Looks for a limit, such as a quota, that repeating the requests of `spec` would reach. Returns
+/// the same race with initial rows from just before that limit. Returns `None` if no limit is
+/// found, or if an earlier race already covers it. `twice` is the result of sending the race's two
+/// requests one after another.
 pub(super) fn find(
     prober: &mut Prober<'_, '_>,
     spec: &RaceSpec,
@@ -144,7 +155,8 @@ pub(super) fn find(
     if !search.may_be_new_limit(distant.as_ref()) {
         return None;
     }
-    // Only a repetition tells random values from computed ones, which is worth its run now.
+    // Only a second run from the same rows can distinguish random values from computed ones. That
+    // extra run was put off until now, when a limit is likely.
     let again = search.prober.probe(spec, &[0, 1])?;
     let delta = Delta::new(&observed, Some(&observe(search.prober, spec, &again)))?;
     if std::mem::replace(&mut search.delta, delta) != search.delta {
@@ -152,7 +164,8 @@ pub(super) fn find(
     }
     let mut usual = 1;
     if distant.is_none() {
-        // A column overflows or a constraint fails. The limit is often that very bound.
+        // The extrapolated rows do not load, because a column overflows or a constraint fails. The
+        // application's limit is often exactly that bound, so look for the last state that loads.
         beyond = last_holding(0, beyond, |count| search.loads(count));
         distant = (beyond > 1).then(|| search.send(beyond)).flatten();
         if distant.is_none() {
@@ -179,7 +192,9 @@ pub(super) fn find(
     search.prober.reserve(key).then_some(found)
 }
 
-/// Returns the script that repeats the changes of the first request in a probe of `spec` to the compared tables.
+/// Returns an SQL script that makes the same changes as the first request in `probed`, which is a
+/// run of the requests of `spec` one after another. Ignored tables are not changed. Returns `None`
+/// if the request has deleted a row from a table without a primary key.
 pub(super) fn first_changes(
     prober: &Prober<'_, '_>,
     spec: &RaceSpec,
@@ -195,32 +210,38 @@ pub(super) fn first_changes(
     Some(probed.shift.undo(&script.text.into()))
 }
 
-/// Why a request stops behaving as usual.
+/// Why a request behaves differently once it has been repeated a certain number of times.
 enum Boundary {
-    /// From the rows of this race, one more request gets through and a second does not.
+    /// The application has a limit. From the initial rows of this race, one more request succeeds,
+    /// and a second does not.
     Limit(Box<RaceSpec>),
-    /// It crashes, as when a column overflows, or it only does more.
+    /// There is no limit. The request crashes, as when a column overflows, or it merely does
+    /// additional work.
     Other,
 }
 
-/// The search for the limit of one race.
+/// The search for the number of repetitions at which the request of one race reaches a limit of the
+/// application, such as a quota.
 struct Search<'a, 'b, 'c> {
     prober: &'a mut Prober<'b, 'c>,
     spec: &'a RaceSpec,
     twice: &'a Probed,
     delta: Delta,
-    /// The behavior of the second real request, since the first may also create rows that later ones update.
+    /// How the request behaves below the limit. This is taken from the second of two consecutive
+    /// requests, since the first may also create rows that later ones only update.
     usual: Behavior,
 }
 
 impl Search<'_, '_, '_> {
-    /// Returns the race after `count` requests, of which only `copies` have left their new rows.
+    /// Returns the race with its initial rows extrapolated to `count` earlier requests. Counters
+    /// reflect all of those requests, but only the first `copies` of them have their inserted rows.
     fn moved(&self, count: u64, copies: u64) -> RaceSpec {
         let script = self.delta.script(count, copies, self.spec.state.database);
         changed(self.spec, count, &self.twice.shift.undo(&script.into()))
     }
 
-    /// Returns the race after `count` requests, with no more new rows than load quickly.
+    /// Returns the race with its initial rows extrapolated to `count` earlier requests. The number
+    /// of inserted rows is capped so that they load quickly.
     fn sketched(&self, count: u64) -> RaceSpec {
         self.moved(count, count.min(self.delta.copies_in_search()))
     }
@@ -229,17 +250,21 @@ impl Search<'_, '_, '_> {
         self.prober.probe(&self.sketched(count), &[]).is_some()
     }
 
-    /// Sends one request after `count` others.
+    /// Sends one request to a database whose rows are extrapolated to `count` earlier requests.
+    /// Returns `None` if that fails.
     fn send(&mut self, count: u64) -> Option<Probed> {
         self.prober.probe(&self.sketched(count), &[0])
     }
 
-    /// Sends a request from the states that should be past any limit, until it is unusual or cannot be
-    /// sent. Returns the last of them, and the probe.
+    /// Sends the request after so many extrapolated earlier requests that any limit should be
+    /// exceeded. If it still behaves as usual, also tries the counts at which an amount reaches
+    /// exactly zero. Returns the last count that was tried, and its result, which is `None` if the
+    /// request could not be sent.
     fn send_from_afar(&mut self) -> (u64, Option<Probed>) {
         let mut count = self.delta.horizon();
         let mut probed = self.send(count);
-        // A comparison with `== 0`, after the subtraction or before it, lets a negative number pass.
+        // Code that tests `stock == 0`, before or after subtracting, accepts a negative stock. Its
+        // limit shows only at the exact count.
         let exhaustion = self.delta.exhaustion().into_iter();
         for next in exhaustion.flat_map(|at| [at - 1, at]).filter(|at| *at > 1) {
             if probed.as_ref().is_some_and(|last| self.is_usual(last, 0)) {
@@ -258,7 +283,9 @@ impl Search<'_, '_, '_> {
         probed.is_some_and(|probed| self.is_usual(&probed, 0))
     }
 
-    /// Returns false if a request from a distant state shows that there is no limit, or only a known one.
+    /// Examines the result of a request that was sent after very many extrapolated ones. Returns
+    /// false if it has behaved as usual, so that there is no limit, or if an earlier race already
+    /// covers the limit that it has hit. Returns true if there is no result.
     fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
         distant.is_none_or(|probed| {
             let key = race_key("limit", self.spec, &probed.turns[0]);
@@ -266,7 +293,8 @@ impl Search<'_, '_, '_> {
         })
     }
 
-    /// Returns the race after real requests, each of which starts from the rows that the previous one has left.
+    /// Returns the race with the rows that `count` real requests leave, each of which starts from
+    /// the rows that the previous one has left. This is used if extrapolation gives wrong rows.
     fn repeated(&mut self, count: u64) -> Option<RaceSpec> {
         let mut spec = self.spec.clone();
         for done in 1..=count {
@@ -276,11 +304,13 @@ impl Search<'_, '_, '_> {
         Some(spec)
     }
 
-    /// Sends two real requests from `last`, the last state in which one behaves as usual. Returns `None` if
-    /// no state there is known to be reachable.
+    /// Verifies a suspected limit by sending two real requests after `last` earlier ones. `last` is
+    /// the greatest count after which a request still behaves as usual. Returns `None` if the scan
+    /// cannot construct rows for that count which real requests would also produce.
     fn confirm(&mut self, last: u64) -> Option<Boundary> {
         let mut is_extrapolated = true;
-        // The first unusual request may be the one that locks an account, or marks a coupon as used up.
+        // The next count is tried too. The first request that behaves differently may still
+        // succeed, and be the one that locks an account or marks a coupon as used up.
         for count in last..=self.delta.copies_in_race().min(last + 1) {
             let mut spec = if is_extrapolated {
                 self.moved(count, count)
@@ -289,7 +319,8 @@ impl Search<'_, '_, '_> {
             };
             let mut probed = self.prober.probe(&spec, &[0, 1])?;
             if count == last && !self.delta.predicts(count, &self.prober.changes(&probed, 0)) {
-                // Repeating a request would use up the values that its rival needs.
+                // If the second request of the race is a copy with other values, real repetitions
+                // cannot be used. They would store the very values that the race needs to be new.
                 if count > REPETITIONS_MAX || spec.race.basis.has_rival() {
                     return None;
                 }
@@ -314,7 +345,8 @@ impl Search<'_, '_, '_> {
         Some(Boundary::Other)
     }
 
-    /// Returns whether the first of two requests has done its usual work, and the second has been stopped.
+    /// Returns whether two consecutive requests show a limit: the first has made all of its usual
+    /// changes, and the second was rejected or has not made them all.
     fn is_at_limit(&self, probed: &Probed) -> bool {
         let gets_through = |turn| {
             let effects = Behavior::of(self.prober, probed, turn).effects;
@@ -325,7 +357,8 @@ impl Search<'_, '_, '_> {
     }
 }
 
-/// Returns a race whose rows a script has brought to the state after `count` requests.
+/// Returns a copy of a race whose initial rows are changed by `script`, which must simulate `count`
+/// earlier requests.
 fn changed(spec: &RaceSpec, count: u64, script: &str) -> RaceSpec {
     let mut spec = spec.with_state(spec.state.with_changes(script));
     spec.race.basis.limit = Some(count);

@@ -1,9 +1,21 @@
 //! Finds races among the requests of an ordinary test suite, as `rowlock scan` does.
 //!
-//! A recorder observes each request together with the rows before it: [`capture()`] for a plugin of a test
-//! runner, and [`record`] for HTTP traffic. Each distinct request that writes then races against a copy
-//! of itself, and against other requests that use a table which it writes. `docs/how-to/scan.md` describes
-//! this for users.
+//! A recorder observes each request together with the rows before it: [`capture()`] for a plugin of
+//! a test runner, and [`record`] for HTTP traffic. Each distinct request that writes then races
+//! against a copy of itself, and against other requests that use a table which it writes.
+//! `docs/how-to/scan.md` describes this for users.
+//!
+//! The submodules use these terms:
+//!
+//! - A *race* runs two requests concurrently in different orders of their statements, whether or
+//!   not it finds a bug. A *pair* is a race of two different requests.
+//! - A *direct call* is a function that a test calls without HTTP. It is treated as a request.
+//! - A *pass* is one run of the tests. The first pass only *notes* the statements of each request.
+//!   Later passes *record* requests together with their rows, so that they can be sent again.
+//! - A *probe* sends requests one after another in order to discover further races: one just before
+//!   a *limit* of the application, such as a quota, or one against a *rival*, which is a copy of
+//!   the request with other values, as from a second user.
+//! - The *base* of a pull request is the commit at which it has branched off.
 
 mod adaptation;
 mod caller;
@@ -56,28 +68,32 @@ use crate::shard::Shard;
 /// The options of a scan.
 #[derive(Clone, Default)]
 pub struct ScanOptions {
-    /// The options that it shares with a check. The time limit is the budget of all races together, and
-    /// `jobs` defaults to the number of cores.
+    /// The options that a scan shares with `rowlock check`. The time limit is the budget of all
+    /// races together, and `jobs` defaults to the number of cores.
     pub check: CheckOptions,
-    /// The database to race on. By default, it is that of the tests, or PostgreSQL if they use SQLite.
+    /// The database to race on. By default, it is that of the tests, or PostgreSQL if they use
+    /// SQLite.
     pub database: Option<Dialect>,
     /// Whether to race on the simulator even if a server is installed.
     pub is_simulated: bool,
     /// The tables and columns that are not compared, each as `TABLE` or `TABLE.COLUMN`.
     pub ignore: Vec<String>,
-    /// The requests that are not raced. A pattern is a route or a path, optionally after a method and a
-    /// space, in which `*` stands for any characters.
+    /// The requests that are not raced. A pattern is a route or a path, optionally after a method
+    /// and a space, in which `*` stands for any characters.
     pub ignored_routes: Vec<String>,
-    /// If there are any such patterns, only the requests that match one are raced.
+    /// If this is not empty, only the requests that match one of these patterns are raced. The
+    /// patterns have the same form as those in `ignored_routes`.
     pub only: Vec<String>,
     /// The services that the application may connect to.
     pub services: Services,
-    /// The part of the races to run.
+    /// The part of the races to run, if the scan is divided among several machines with `--shard`.
     pub shard: Option<Shard>,
-    /// Whether every request that writes is raced, and requests that only read are paired.
+    /// Whether `--thorough` is set. Every request that writes is then raced, even if it is similar
+    /// to an earlier one, and requests that only read are raced against those that write.
     pub is_thorough: bool,
-    /// A reference of Git, such as `origin/main`. If it is set, only the requests that the changes since its
-    /// merge base affect are raced, and only the races that this base does not have are reported.
+    /// A reference of Git, such as `origin/main`. If it is set, only the requests that the changes
+    /// since its merge base affect are raced, and only the races that this base does not have are
+    /// reported.
     pub since: Option<String>,
 }
 
@@ -88,14 +104,17 @@ impl ScanOptions {
         (!budget.is_zero()).then_some(budget)
     }
 
-    /// Reads the changes since the base, if the options name one.
+    /// Asks Git for the files that have changed since the merge base with the reference in
+    /// `--since`. Returns `None` without that option.
     fn change(&self) -> Result<Option<Change>, Failure> {
         let read = |reference| Change::since(reference, Path::new("."));
         self.since.as_deref().map(read).transpose()
     }
 
-    /// Returns what is not compared, which includes the table that stands in for caches and the time of
-    /// a user's last login. With its question mark, an entry need not name anything.
+    /// Returns the tables and columns whose differences are not reported. Besides those that the
+    /// user has named, these are the table in which Rowlock stores the application's cache, and
+    /// every column named `last_login`. Each entry ends with `?`, which means that it is no error
+    /// if it matches nothing.
     fn all_ignored(&self) -> Vec<String> {
         let named = self.ignore.iter().map(String::as_str);
         let all = named.chain([rowlock_oracle::CACHE_TABLE, "*.last_login"]);
@@ -114,24 +133,27 @@ impl std::fmt::Debug for ScanOptions {
 pub struct ScanProgress {
     /// The number of races that are over.
     pub done: usize,
-    /// The number of further races that have had their cheapest orders, and wait for the rest of the budget.
+    /// The number of unfinished races that have had a brief first search of the most promising
+    /// orders, and are waiting for their full search. This happens only under a time budget.
     pub begun: usize,
     /// The number of races that have been planned. It grows while the tests run.
     pub planned: usize,
-    /// The number of tests that have yet to run in the current pass, and will add races.
+    /// The number of tests that are still to come in the current run of the test suite. Each may
+    /// add races.
     pub tests_left: usize,
-    /// An estimate of the time until the scan ends, once there is a basis for one.
+    /// An estimate of the time until the scan ends. It is `None` while there is not enough data for
+    /// one.
     pub remaining: Option<Duration>,
 }
 
 /// What `rowlock scan --server` is doing before its races begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordingStage {
-    /// It starts the database server and runs the setup.
+    /// The scan starts the database server and runs the setup.
     Setup,
-    /// It waits until the application listens.
+    /// The scan waits until the application listens on its port.
     ServerStart,
-    /// It runs the traffic command.
+    /// The scan runs the user's command that sends the requests, and records them.
     Traffic {
         /// The number of requests that have been recorded so far.
         requests: usize,
@@ -140,26 +162,30 @@ pub enum RecordingStage {
 
 /// Receives the progress of a scan, from any of its threads. `()` ignores it.
 pub trait ScanObserver: Sync {
-    /// Is called when the setup of [`record`] begins, and many times a second during the later stages.
+    /// Is called when the setup of [`record`] begins, and many times a second during the later
+    /// stages.
     fn recording(&self, _stage: RecordingStage) {}
 
     /// Is called when the progress changes, and about once a second after the tests have ended.
     fn update(&self, _progress: ScanProgress) {}
 
-    /// Is called once for each new error between requests, when the search of its race has returned and
-    /// before fixes are tried. The report of the scan will contain it too.
+    /// Is called once for each new error, after the search of the race that has found it and before
+    /// fixes are tried. The final report will contain the error too. It is not called in a scan of
+    /// a pull request, where it is not yet known whether the error is new.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
     /// Is called when the tests are about to run again, with a sentence that says which and why.
     fn repeating(&self, _purpose: &str) {}
 
-    /// Is called when the tests have ended for the first time, after which nothing else writes to the terminal.
+    /// Is called when the tests have ended for the first time, after which nothing else writes to
+    /// the terminal.
     fn recorded(&self) {}
 }
 
 impl ScanObserver for () {}
 
-/// Returns why a request cannot be raced after a denial.
+/// Returns why a request cannot be raced after Rowlock's sandbox has denied the application an
+/// operation, such as a connection to a service that is not allowed.
 fn reason_for(denial: &Denial) -> Reason {
     let cause = format!("the application {denial}");
     let remedy = denial.advice().to_owned();
@@ -173,8 +199,8 @@ fn reason_for(denial: &Denial) -> Reason {
     }
 }
 
-/// Returns the command with which the user starts Rowlock. The launcher of the npm package names another one,
-/// because `rowlock` may not be on the PATH.
+/// Returns the command with which the user starts Rowlock. The launcher of the npm package names
+/// another one, because `rowlock` may not be on the PATH.
 pub fn program() -> String {
     std::env::var("ROWLOCK_COMMAND").unwrap_or_else(|_| "rowlock".to_owned())
 }

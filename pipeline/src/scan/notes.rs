@@ -1,7 +1,8 @@
-//! What each request of the test suite does in the database, as the first pass has seen it.
+//! What each request of the test suite does in the database, as seen in the first run of the tests.
 //!
-//! Noting a request reads no rows and copies no process, so it costs little more than the test itself.
-//! The notes decide which tests run again in order to be raced, and in which order.
+//! That run only *notes* the statements of each request. It reads no rows and copies no process, so
+//! it takes little more time than the tests alone. The notes decide which tests run again in order
+//! to be raced, and in which order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,32 +14,37 @@ use super::capture::{Captured, Origin, Test, hash};
 use super::plan::{identity, is_left_out};
 use super::shape::{self, Usage, Vocabulary};
 
-/// The position of a test in [`Notes::tests`], and that of a request in its [`NotedTest::writers`].
+/// Identifies a writing request from the first run of the tests. It has the position of the test in
+/// [`Notes::tests`], and that of the request in the test's [`NotedTest::writers`].
 pub(super) type NoteId = (usize, usize);
 
 /// The facts that follow from the route and the statements of a request.
 #[derive(Debug)]
 pub(super) struct Analysis {
-    /// The text that it shares with the requests that are like it.
+    /// A key that is equal for similar requests, which have the same route and whose writes, and
+    /// reads of the written tables, differ only in values.
     pub(super) identity: String,
-    /// Each table that it reads before it writes it, with the verb of that write.
+    /// Each table that the request reads and later writes, with the command of that write, such as
+    /// `INSERT`.
     pub(super) checked_writes: BTreeSet<(String, &'static str)>,
-    /// A hash of its route, its statements and the definitions of the tables that it writes. The same request
-    /// has another one on the base if the change affects it.
+    /// A hash of the request's route, the structure of its statements, and the definitions of the
+    /// tables that it writes. If the hash differs between a pull request and its base commit, the
+    /// pull request affects this request.
     pub(super) signature: u64,
     pub(super) usage: Usage,
 }
 
-/// A request that writes.
+/// What the first run of the tests has shown about one request that writes.
 #[derive(Debug)]
 pub(super) struct Note {
     /// Its method and its route.
     pub(super) endpoint: String,
     pub(super) is_call: bool,
     pub(super) analysis: Arc<Analysis>,
-    /// See [`Captured::environment`].
+    /// Identifies the mocked time and the overridden settings of the test; see
+    /// [`Captured::environment`].
     pub(super) environment: String,
-    /// The changed functions that it has run.
+    /// In a scan of a pull request, the changed functions that this request has run.
     pub(super) functions: BTreeSet<String>,
     /// Why it cannot be raced, if that is known already.
     pub(super) obstacle: Option<Reason>,
@@ -48,32 +54,39 @@ pub(super) struct Note {
 pub(super) struct NotedTest {
     pub(super) origin: Origin,
     pub(super) has_passed: bool,
-    /// Its requests that write, apart from those that the options leave out.
+    /// The test's requests that write, apart from those whose routes the user has excluded from the
+    /// scan.
     pub(super) writers: Vec<Note>,
     /// The tables that any of its requests reads or writes.
     pub(super) tables: BTreeSet<String>,
     position: usize,
 }
 
-/// The result of a pass that notes.
+/// The result of a run of the tests that only notes the statements of each request, without reading
+/// any rows.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     /// All tests that have run, in the order of the suite.
     pub(super) tests: Vec<NotedTest>,
-    /// The changed functions that any request has run, whether or not it writes.
+    /// In a scan of a pull request, the changed functions that any request has run, whether or not
+    /// that request writes.
     pub(super) functions: BTreeSet<String>,
     /// The numbers of tests, requests and calls.
     counts: ScanReport,
     /// The endpoints of the requests that have succeeded.
     successful_routes: BTreeSet<String>,
-    /// The endpoints of the actions that have failed. In a scan of a change, they must have run a changed function.
+    /// The method and route of each request that has failed, apart from `GET`, `HEAD` and `OPTIONS`
+    /// requests and direct calls. In a scan of a pull request, only requests that have run a
+    /// changed function count.
     failed_routes: BTreeSet<String>,
-    /// Most requests repeat the statements of an earlier one, and are not examined again.
+    /// A cache of analyses, keyed by a hash of the route, the statements and the schema. Most
+    /// requests repeat the statements of an earlier one.
     known: BTreeMap<u64, Arc<Analysis>>,
 }
 
 impl Notes {
-    /// Adds a test. `latest` has the names in the database that was read last.
+    /// Adds a test and its requests. `latest` has the table and column names of the most recently
+    /// read schema, which are used for requests that were recorded without their own.
     pub(super) fn add(&mut self, test: &Test, latest: &Vocabulary, options: &ScanOptions) {
         let mut noted = NotedTest {
             origin: test.origin.clone(),
@@ -159,10 +172,13 @@ impl Notes {
         &self.tests[test].writers[at]
     }
 
-    /// Gives the routes and the functions of the base that a change has renamed their new names.
+    /// Detects the routes and directly called functions that a pull request has renamed, and gives
+    /// them their new names. `self` has the notes of the base commit, and `head` those of the pull
+    /// request.
     ///
-    /// Such a route exists only in the base, and its successor only in the `head`. The best evidence is that both
-    /// have the same reads and writes. Otherwise the same test must send both, or they must write the same tables.
+    /// A renamed route exists only in `self`, and its successor only in `head`. The best evidence
+    /// that they correspond is that both have the same reads and writes. Failing that, the same
+    /// test must send both at the same position, or they must write the same tables.
     pub(super) fn rename_routes_as_in(&mut self, head: &Notes) {
         let endpoints = |notes: &Notes| {
             BTreeSet::from_iter(notes.writers().map(|(_, note)| note.endpoint.clone()))

@@ -1,8 +1,11 @@
-//! Runs the passes of a scan: first all tests to note their requests, and then the selected tests to race them.
+//! Runs the *passes* of a scan, each of which is one run of the tests. The first pass runs all
+//! tests and only notes their requests. Later passes run the selected tests again, and race their
+//! requests.
 //!
-//! A scan goes wide before it goes deep. Every selected request races against itself before any pair or limit
-//! is tried, so a scan that is stopped early has done its most useful part. The races of a test that
-//! changes files must end before its teardown, so such a test runs once for its copies and once for its pairs.
+//! Every selected request races against a copy of itself before any pair of different requests, or
+//! any race at a limit, is tried. A scan that is stopped early has therefore done its most useful
+//! part. The races of a test that changes files must end before its teardown, so such a test runs
+//! once for the races against copies and once more for the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -24,8 +27,10 @@ use super::{ScanObserver, ScanOptions, lock, pull_request, tables};
 use crate::run::Failure;
 use crate::supervise;
 
-/// The number of writing requests whose paused processes may wait for their pairs while the others race.
-/// With more, the tests run once more for the pairs, which takes time instead of memory.
+/// The maximum number of writing requests for which a single run of the tests is used for all
+/// races. Each recorded request keeps a paused process while it waits to be raced against other
+/// requests. With more requests than this, the tests run once more for those races, which takes
+/// time instead of memory.
 const WAITING_REQUESTS_MAX: usize = 64;
 
 // The reasons for which tests run again. Each completes "Running 3 tests again, in order to".
@@ -37,7 +42,8 @@ const TO_RETRY: &str = "retry, in the usual order, tests that failed or behaved 
 const TO_REPEAT: &str = "repeat the races that had findings";
 const TO_CHECK_INDEX: &str = "check that no test has rows that violate a proposed unique index";
 
-/// Runs the passes of one scan.
+/// Runs the test suite as often as one scan needs: first to note all requests, and then to record
+/// and race the selected ones.
 pub(super) struct Scanner<'a> {
     pub(super) suite: &'a mut dyn Suite,
     pub(super) options: &'a ScanOptions,
@@ -48,21 +54,25 @@ pub(super) struct Scanner<'a> {
 /// The races that one call of [`Scanner::race`] is to run.
 pub(super) struct Agenda<'a> {
     pub(super) selection: &'a Selection<'a>,
-    /// The tests to record, by their positions in the notes, the most useful first.
+    /// The tests to record, as indexes into `Notes::tests`, the most useful first.
     pub(super) tests: Vec<usize>,
     /// The options of the races, which may differ from the user's in their budget and their fixes.
     pub(super) options: &'a ScanOptions,
-    /// If this is set, only the races that are like one of these run.
+    /// If this is set, only races between the same routes as one of these are run. It is used to
+    /// repeat the races that had findings.
     pub(super) only: Option<&'a [Race]>,
-    /// Whether the notes are of the version that is raced. A test that behaves differently than in the notes then
-    /// gets a second chance after the tests that precede it in the suite, on which it may depend. Otherwise
-    /// such differences are expected, and there is only one pass.
+    /// Whether the requests were selected from a run of the same version of the code as is raced
+    /// now. If so, a test that behaves differently than in that run gets a second chance, after the
+    /// tests that precede it in the suite, on which it may depend. If not, as on the base commit of
+    /// a pull request, such differences are expected, and there is no second chance.
     pub(super) is_same_code: bool,
 }
 
 impl Agenda<'_> {
-    /// Returns the passes that race it. Each leaves out the tests that an earlier one has finished, so the last
-    /// is usually empty for a small agenda. `has_own_budget` is whether the user has set a time limit.
+    /// Plans the runs of the test suite for this agenda. Each has the tests to run, which of their
+    /// races to plan, and the order of those races. The caller removes from each run the tests that
+    /// an earlier run has finished, so the last is usually empty for a small agenda.
+    /// `has_own_budget` is whether the user has set a time limit.
     fn passes(
         &self,
         has_named_tests: bool,
@@ -71,7 +81,8 @@ impl Agenda<'_> {
         let noted = &self.selection.notes.tests;
         let writers = self.tests.iter().map(|test| noted[*test].writers.len());
         let is_small = writers.sum::<usize>() <= WAITING_REQUESTS_MAX;
-        // A few requests fit the default budget of a pull request, so brief searches would only add runs.
+        // A few requests fit into the default time budget of a pull request, so a brief first
+        // search of each race would only add runs.
         let order = if is_small && !has_own_budget {
             Order::CopiesFirst
         } else {
@@ -89,7 +100,8 @@ impl Agenda<'_> {
     }
 }
 
-/// The result of an [`Agenda`].
+/// The result of racing the requests of an [`Agenda`]: the report, which requests took part in each
+/// race, and which tests were reached.
 #[derive(Default)]
 pub(super) struct Raced {
     pub(super) report: ScanReport,
@@ -97,23 +109,27 @@ pub(super) struct Raced {
     pub(super) progress: Progress,
 }
 
-/// What has been recorded so far. Tests are named by their positions in the notes.
+/// Which tests and requests have been recorded for racing so far. Tests are identified by their
+/// indexes in `Notes::tests`.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The ranks of the groups of which a request has been recorded.
+    /// The groups of similar requests of which at least one request has been recorded. Each is
+    /// identified by its rank, which is its position in the order of the races.
     reached: BTreeSet<usize>,
     /// The tests that have passed.
     pub(super) passed: BTreeSet<usize>,
     /// The tests whose races have all been planned.
     planned: BTreeSet<usize>,
-    /// The tests that change files, and so must run again for their pairs and probes.
+    /// The tests that change files, and whose requests have so far raced only against copies of
+    /// themselves. Their races cannot outlast the test, so they must run again for the remaining
+    /// races.
     deferred: Vec<usize>,
     /// Whether the time budget has kept a test from running.
     is_out_of_time: bool,
 }
 
 impl Remarks {
-    /// Adds the remarks to a report, which keeps its first problem.
+    /// Adds the remarks to a report. If the report already has a `problem`, it keeps that one.
     pub(super) fn add_to(self, report: &mut ScanReport) {
         report.problem = report.problem.take().or(self.problem);
         for note in self.notes {
@@ -125,10 +141,11 @@ impl Remarks {
 }
 
 impl Scanner<'_> {
-    /// Scans the whole suite, or only what a change affects.
+    /// Scans the whole suite, or with `change` only the requests that a pull request affects.
     ///
     /// # Errors
-    /// Fails if the suite does, if a service is a database server, or if no race can run.
+    /// Fails if the tests cannot be run, if a service that the user has allowed or ignored is a
+    /// database server, or if no race can run.
     pub(super) fn scan(&mut self, change: Option<&Change>) -> Result<ScanReport, Failure> {
         let options = self.options;
         let states = &States::new(options);
@@ -182,11 +199,13 @@ impl Scanner<'_> {
             }
             receive(test)
         });
-        // A refused service may be the cause of any other failure.
+        // If an allowed service has turned out to be a database server, that error comes first,
+        // because it may be the cause of any other failure.
         self.protection.check().and(remarks)
     }
 
-    /// Notes the requests of some tests, or of all.
+    /// Runs the named tests, or all tests with `None`, and only notes the statements of their
+    /// requests, without reading rows.
     pub(super) fn note(
         &mut self,
         version: Version<'_>,
@@ -220,8 +239,10 @@ impl Scanner<'_> {
         Ok((std::mem::take(&mut *lock(&notes)), remarks))
     }
 
-    /// Records some tests, and passes each to `receive` with its position in the notes and whether it is the last.
-    /// With `is_in_order`, all tests up to the last of them run, in the order of the suite.
+    /// Runs `tests` again and records their requests with their rows. `receive` gets the index of
+    /// each test in `notes`, the test, and whether it is the last, and returns whether to continue.
+    /// With `is_in_order`, all tests up to the last of `tests` run, in the order of the suite,
+    /// although only `tests` are recorded. `aim` tells the user why they run.
     fn record(
         &mut self,
         version: Version<'_>,
@@ -252,13 +273,14 @@ impl Scanner<'_> {
             let Some((&name, &at)) = positions.get_key_value(test.origin.name.as_str()) else {
                 return true;
             };
-            // The command of a later pass has arguments that are not the user's.
+            // The command line that the report shows must be that of the first run. The command of
+            // this run has additional arguments that are not the user's.
             test.origin = notes.tests[at].origin.clone();
             receive(at, test, Some(name) == last)
         })
     }
 
-    /// Runs the tests of an agenda again, and races their requests.
+    /// Runs the tests that `agenda` selects again, and races their requests.
     pub(super) fn race(
         &mut self,
         version: Version<'_>,
@@ -299,7 +321,8 @@ impl Scanner<'_> {
                 scan.add(test, depth);
                 let goes_on = !is_last && scan.has_time();
                 if !goes_on {
-                    // The races may need the fixtures of the suite, such as a directory for uploads.
+                    // The races must end before the test runner does, because they may need the
+                    // fixtures of the suite, such as a directory for uploads.
                     scan.drain();
                 }
                 goes_on
@@ -313,7 +336,9 @@ impl Scanner<'_> {
             workers::run(options, agenda.only, observer, protection, |scan| {
                 for (mut tests, depth, order) in plan {
                     tests.retain(|test| !lock(&progress).planned.contains(test));
-                    // Deferring costs a pass, which pays only if other tests still have copies to race.
+                    // Postponing the remaining races of a test requires another run of it. That is
+                    // worthwhile only if the requests of other tests still have to race against
+                    // their copies.
                     let may_defer =
                         order != Order::AsPlanned && agenda.only.is_none() && tests.len() > 1;
                     let aim = match (depth, order) {
@@ -345,8 +370,9 @@ impl Scanner<'_> {
         })
     }
 
-    /// Records the other tests that use a table for which a fix proposes a unique index, since their rows
-    /// may contradict it. Returns whether the rows of all such tests are known.
+    /// Reads the rows of the tests that have not been recorded yet, but use a table for which a fix
+    /// proposes a unique index. Their rows may have duplicates, which would rule out that index.
+    /// Returns whether the rows of all such tests are now known.
     fn read_indexed_tables(
         &mut self,
         head: Version<'_>,
@@ -391,7 +417,8 @@ impl Progress {
         }
     }
 
-    /// Adds to a report the tests and the requests of an agenda that have not been raced.
+    /// Adds to a report the tests and the requests that were selected for racing in `agenda`, but
+    /// were not reached, for example because the time ran out.
     fn add_gaps(&self, agenda: &Agenda<'_>, report: &mut ScanReport) {
         let reason = if supervise::is_interrupted() {
             Reason::Interrupted

@@ -1,4 +1,4 @@
-//! Selects the races that the requests of each test call for.
+//! Decides which races to run for the requests of each recorded test.
 
 mod pairs;
 mod start;
@@ -24,37 +24,47 @@ use pairs::Pairs;
 /// Which races of a test are planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Only those of a request against a copy of itself.
+    /// Only the races of each request against a copy of itself.
     Copies,
-    /// Also the pairs and the probes.
+    /// Also the races between different requests, and the preliminary runs (*probes*) that look for
+    /// races at a limit or with other values.
     All,
 }
 
-/// Remembers what has been raced.
+/// Plans the races of one test after another. It remembers what it has planned, so that similar
+/// races run only once.
 #[derive(Debug)]
 pub(super) struct Planner<'a> {
     options: &'a ScanOptions,
-    /// If this is set, only the races between the routes of one of these are planned.
+    /// If this is set, a race is planned only if all of its routes occur in one of these races. It
+    /// is used to repeat the races that had findings.
     only: Option<&'a [Race]>,
-    /// The requests that have raced against themselves. Their tests may run once more, for the pairs.
+    /// The requests whose race against a copy of themselves has been planned. Their tests may run
+    /// once more for the other races, and this race must not be planned again then.
     copied: BTreeSet<NoteId>,
-    /// The identity of each distinct request that can be sent again, and whether it is a call.
+    /// The [`identity`] of each distinct request that can be sent again, and whether it is a direct
+    /// call of a function.
     distinct: BTreeSet<(String, bool)>,
-    /// A hash of each request that has been probed, with its reads and its settings.
+    /// The requests for which a search for further races (a *probe*) has been planned. Each is a
+    /// hash of its identity, the tables and columns that it uses, and its test's settings.
     probed: BTreeSet<u64>,
-    /// The probes that have been planned, until they are taken.
+    /// The planned searches for races at a limit or with other values, until `take_probes` returns
+    /// them.
     probes: Vec<ProbeSpec>,
-    /// The requests that write but cannot be sent again, by their endpoints and statements. Their
-    /// identities depend on names that a later request may reveal.
+    /// The requests that write but cannot be sent again, keyed by their route and their statements.
+    /// They are grouped into similar requests only at the end, because that needs the names of
+    /// tables and columns, which only a later request may reveal.
     unrepeatable: BTreeMap<(String, Vec<String>), (Origin, Arc<Captured>)>,
-    /// The names in the database in which a request to each endpoint was last recorded.
+    /// For each method and route, the table and column names of the database in which such a
+    /// request was last recorded.
     vocabularies: BTreeMap<String, Arc<Vocabulary>>,
-    /// Those of the last request to any endpoint.
+    /// The table and column names of the database in which the last request to any route was
+    /// recorded.
     last_vocabulary: Arc<Vocabulary>,
     pairs: Pairs,
 }
 
-/// A request that can be sent again.
+/// A recorded request that may take part in races, with the analysis of what it reads and writes.
 #[derive(Debug)]
 struct Candidate {
     request: Arc<Captured>,
@@ -62,19 +72,22 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Returns whether it is raced for its own sake, and not only as the partner of another request.
+    /// Returns whether the request writes and was selected for racing. Other requests take part
+    /// only in races against a selected request.
     fn is_selected(&self) -> bool {
         self.request.role.rank.is_some() && self.request.writes(&self.usage)
     }
 
-    /// Returns how it must behave as `process` if it starts from the rows that it had in its test.
+    /// Returns the status and the writes that this request had in its test. A race expects the same
+    /// when the request runs first, from the rows of its test, as the process with the index
+    /// `process`.
     fn first_turn(&self, process: usize) -> KnownTurn {
         let status = self.request.status;
         KnownTurn {
             process,
             status,
             position: TurnPosition::AsListed,
-            // A refusal may roll back.
+            // A request with an error status may have rolled back its writes.
             writes: status < 400 && !self.usage.written.is_empty(),
             targets: self.usage.targets.iter().cloned().collect(),
         }
@@ -91,7 +104,8 @@ fn matches(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// Returns whether a pattern matches the route or the path of a request, with or without its method.
+/// Returns whether a pattern matches the route or the path of a request, with or without its
+/// method.
 fn is_named(patterns: &[String], request: &Captured) -> bool {
     let paths = [&request.route, &request.path];
     patterns.iter().any(|pattern| {
@@ -102,20 +116,24 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     })
 }
 
-/// Returns whether the options keep a request out of all races.
+/// Returns whether the user has excluded a request from all races, by ignoring its route or by
+/// selecting only other routes.
 pub(super) fn is_left_out(request: &Captured, options: &ScanOptions) -> bool {
     is_named(&options.ignored_routes, request)
         || !(options.only.is_empty() || is_named(&options.only, request))
 }
 
-/// Returns the text that a request shares with those that are like it. A copy of a request can affect it
-/// only through the tables that it writes or locks, so its other reads do not count.
+/// Returns a key that is equal for similar requests, of which only one needs to race against
+/// itself. It consists of the route, the writes, and the queries that lock rows or read a written
+/// table. Other reads do not count, because a copy of the request cannot change what they return.
 pub(super) fn identity(request: &Captured, usage: &Usage) -> String {
     let Usage { writes, checks, .. } = usage;
     format!("{} {writes:?} {checks:?}", request.endpoint()) + &request.role.variant
 }
 
-/// Returns whether the race with an identity belongs to this shard.
+/// Returns whether a race belongs to this shard, which is decided by a hash of its `identity`.
+/// Similar races have the same identity, and so run in the same shard. Without sharding, the result
+/// is always true.
 pub(super) fn owns(shard: Option<Shard>, identity: &str) -> bool {
     let hash = xxh3_64(identity.as_bytes());
     shard.is_none_or(|shard| shard.owns(hash))
@@ -166,12 +184,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Restricts the races to those that repeat some others, if any are given.
+    /// If `only` is set, restricts the planner to races between the same routes as one of those
+    /// races.
     pub(super) fn repeating(self, only: Option<&'a [Race]>) -> Planner<'a> {
         Planner { only, ..self }
     }
 
-    /// Returns whether a race, or with `is_probe` the races that its probe leads to, may be planned.
+    /// Returns whether the restriction in `self.only` permits a race. With `is_probe`, returns
+    /// instead whether it permits searching from this race for one at a limit or with other values.
+    /// That requires a race of that type in `self.only`.
     fn admits(&self, race: &Race, is_probe: bool) -> bool {
         let is_repeated = |other: &Race| {
             let needs_probe = other.basis.limit.is_some() || other.basis.has_rival();
@@ -182,8 +203,10 @@ impl<'a> Planner<'a> {
         self.only.is_none_or(|only| only.iter().any(is_repeated))
     }
 
-    /// Returns the numbers of distinct requests, and the reports of the requests that could never be sent again. `unraced` has the
-    /// tentative races that were skipped, each with its reason.
+    /// Returns the planner's part of the report: the numbers of distinct requests, a skipped race
+    /// for each request that could never be sent again, and remarks on the pairs that were not
+    /// raced. `unraced` has the pairs that were tried speculatively and had to be skipped, each
+    /// with its reason.
     pub(super) fn report(&self, unraced: &[(Race, String)]) -> ScanReport {
         let mut distinct = self.distinct.clone();
         let mut races = Vec::new();
@@ -209,7 +232,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the races of a test that are not like an earlier one.
+    /// Returns the races for the requests of a test, apart from those that are similar to a race
+    /// that was planned earlier. `depth` selects which types of race are planned.
     pub(super) fn plan_to(&mut self, depth: Depth, test: Test) -> Vec<RaceSpec> {
         let origin = test.origin;
         let mut specs = Vec::new();
@@ -232,7 +256,8 @@ impl<'a> Planner<'a> {
         specs
     }
 
-    /// Returns the names that the statements of a request most likely use.
+    /// Returns the table and column names that the statements of a request most likely refer to.
+    /// This also works for a request whose own database could not be read.
     fn vocabulary(&self, request: &Captured) -> &Vocabulary {
         let vocabulary = self.vocabularies.get(&request.endpoint());
         vocabulary.unwrap_or(&self.last_vocabulary)
@@ -248,7 +273,10 @@ impl<'a> Planner<'a> {
         Candidate { request, usage }
     }
 
-    /// `values` are those that the requests of the test have carried so far.
+    /// Returns the race of a request against a copy of itself, unless the request is not selected
+    /// or a similar one has been raced. With `Depth::All`, it may also plan a search for races at a
+    /// limit or with other values. `values` are the values that the requests of the test have sent
+    /// so far, some of which that search may replace.
     fn against_itself(
         &mut self,
         test: &Origin,
@@ -282,7 +310,9 @@ impl<'a> Planner<'a> {
         if depth == Depth::Copies || !self.admits(&spec.race, true) {
             return is_wanted.then_some(spec);
         }
-        // Often only a later test configures a limit, which shows in nothing but a read or a setting.
+        // Often only one of the later tests configures a limit, and its request differs from the
+        // earlier ones only in a read or a setting. So these details count here, although they are
+        // not part of the identity.
         let statements = request.statements.iter().map(String::as_str);
         let outline = outline(statements, &replay.state.vocabulary);
         let details = format!("{identity} {outline:?} {}", request.environment);
@@ -297,7 +327,8 @@ impl<'a> Planner<'a> {
         is_wanted.then_some(spec)
     }
 
-    /// Returns the probes of the tests that have been planned since the last call.
+    /// Returns the searches for races at a limit or with other values (*probes*) that have been
+    /// planned since the last call.
     pub(super) fn take_probes(&mut self) -> Vec<ProbeSpec> {
         std::mem::take(&mut self.probes)
     }
@@ -329,7 +360,8 @@ pub(super) mod tests {
         })
     }
 
-    /// Each request is a method, a route and a statement. It changes the rows if it writes.
+    /// Returns a test with these requests, each given as a method, a route and its SQL. Every
+    /// request except one that sends `LOOK` changes the rows from which the next one starts.
     pub(crate) fn test(requests: &[(&str, &str, &str)]) -> Test {
         let mut rows = String::new();
         let captured = |&(method, route, sql): &(&str, &str, &str)| {
@@ -503,7 +535,8 @@ pub(super) mod tests {
         let ship = "SELECT * FROM note; INSERT INTO seat VALUES (1)";
         let refund = "SELECT * FROM seat; INSERT INTO note VALUES (1)";
         planner.plan(test(&[("POST", "/ship", ship)]));
-        // Tests that repeat a request from ever new rows do not displace it.
+        // Many tests that send another request, each from different rows, must not evict
+        // `POST /ship` from the requests that are kept for pairing.
         for number in 0..100 {
             let mut other = test(&[("POST", "/buy", BUY)]);
             let rows = format!("INSERT INTO seat (owner) VALUES ({number});");
@@ -629,7 +662,8 @@ pub(super) mod tests {
         };
         let mut unraced = vec![(earlier_start.race.clone(), "it got status 404".to_owned())];
         assert_eq!(planner.report(&unraced).notes, [""; 0]);
-        // A pair like an earlier one is not raced, so it does not make up for that.
+        // The same pair in a later test is not planned again, so it cannot replace the skipped
+        // races.
         assert!(planner.plan(test(&requests)).is_empty());
         unraced.push((later_start.race.clone(), "it got status 409".to_owned()));
         let expected = "Not raced: 1 pair of routes that could not be sent together, such as \

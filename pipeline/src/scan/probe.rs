@@ -1,4 +1,6 @@
-//! Runs a request alone or after another, in order to find the races that no test comes near.
+//! Runs *probes*, which send a request alone or after another one, never concurrently. They
+//! discover races that the tests do not set up: just before a limit of the application, such as a
+//! quota, and against a copy of the request with other values.
 
 use std::time::{Duration, Instant};
 
@@ -20,14 +22,18 @@ use super::{limit, lock, reason_for, rival};
 use crate::run::Failure;
 use crate::supervise;
 
-/// The number of rows that a request may change. Comparing them takes quadratic time.
+/// The maximum number of rows that a request may change if the scan is to look for its races at a
+/// limit or with other values. Matching the rows of two requests takes quadratic time.
 const CHANGED_ROWS_MAX: usize = 256;
 
-/// The time limit of a probe: a constant, and a multiple of the time of the request's first probe.
+/// The time limit of each run in the search for further races of a request. It is this constant,
+/// plus this multiple of the time that the first such run took.
 const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
 
-/// Returns the hash that the races of one `kind` share if their requests are similar, and the second of them
-/// fares as in `turn`.
+/// Returns a key with which duplicates among the additional races are detected. `kind` is `limit`
+/// or `rival`. Two races have the same key if their requests are similar, and if the deciding
+/// request (`turn`), such as the one that exceeded the limit, got the same status and used the same
+/// tables and columns.
 pub(super) fn race_key(kind: &str, spec: &RaceSpec, turn: &ProbedTurn) -> u64 {
     let statements = turn.statements.iter().map(|statement| &*statement.sql);
     let outline = outline(statements, &spec.state.vocabulary);
@@ -35,35 +41,43 @@ pub(super) fn race_key(kind: &str, spec: &RaceSpec, turn: &ProbedTurn) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), spec.race.identity)
 }
 
-/// Returns whether a request has failed, rather than been refused. `may_raise` is set for a direct call,
-/// which refuses by raising an exception that does not come from the database.
+/// Returns whether a request has crashed with an unhandled error or got no response, as opposed to
+/// being rejected on purpose. `may_raise` is set for a direct call of a function. Such a call
+/// rejects its input by raising an exception, so an exception counts as a crash only if a statement
+/// has failed too.
 pub(super) fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
     let is_refusal = may_raise && !turn.has_sql_error;
     let answer = turn.answer.as_ref();
     answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled && !is_refusal)
 }
 
-/// Runs the probes of one request.
+/// Runs the *probes* of one request. A probe sends the request, and possibly a copy of it, one
+/// after another from some initial rows. The results show whether there is a further race to try,
+/// such as one just before a quota is used up.
 pub(super) struct Prober<'a, 'b> {
     racer: &'a mut Racer<'b>,
     assignment: Assignment,
     /// The tables and columns that are not compared.
     pub(super) ignore: Vec<String>,
-    /// The time limit of a probe, once the first has shown what is normal.
+    /// The time limit of each further run. It is set after the first run has shown how long the
+    /// request normally takes.
     patience: Option<Duration>,
-    /// Whether a probe has been stopped. The next would be too, and a search must not draw conclusions.
+    /// Whether a run has failed or timed out. No further runs are made then, because they would
+    /// probably fail too, and the search for a limit must not mistake such a failure for the limit.
     is_stopped: bool,
     pub(super) gap: Option<Gap>,
-    /// The work of the probes so far.
+    /// The numbers of runs and of server starts that the search for this request's further races
+    /// has taken so far.
     cost: Cost,
-    /// Why no race can run, if that has turned out.
+    /// An error that ends the whole scan, such as a database server that cannot start.
     failure: Option<Failure>,
 }
 
 impl Prober<'_, '_> {
-    /// Sends the requests of a race one after another from its state. `processes` has 0 for the first of
-    /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if
-    /// the probe has failed.
+    /// Sends the requests of a race one after another, starting from its initial rows. `processes`
+    /// lists which to send and in which order, with 0 for the race's first request and 1 for its
+    /// second. If it is empty, this only checks that the rows load. Returns `None` if the run has
+    /// failed or could not be made.
     pub(super) fn probe(&mut self, spec: &RaceSpec, processes: &[usize]) -> Option<Probed> {
         let is_late = || self.assignment.is_overdue(Instant::now());
         if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
@@ -94,18 +108,22 @@ impl Prober<'_, '_> {
         None
     }
 
-    /// Returns whether an earlier probe has led to the race with this [key](race_key).
+    /// Returns whether the search for an earlier request has already produced an additional race
+    /// with this [key](race_key).
     pub(super) fn is_reserved(&self, key: u64) -> bool {
         lock(self.racer.context.results).is_reserved(key, self.assignment.position)
     }
 
-    /// Returns whether this probe gets a race. In a thorough scan, every probe does.
+    /// Claims the additional race with this key for the current request. Returns false if an
+    /// earlier, similar request has claimed it, so that it would be a duplicate. In a thorough
+    /// scan, it always returns true.
     pub(super) fn reserve(&self, key: u64) -> bool {
         let context = &self.racer.context;
         context.options.is_thorough || lock(context.results).reserve(key, self.assignment.position)
     }
 
-    /// Returns the changes that the request at a position in a probe has made to the compared tables.
+    /// Returns the changes that one request has made to the tables that are not ignored. `turn` is
+    /// its index among the requests that `probed` has sent one after another.
     pub(super) fn changes(&self, probed: &Probed, turn: usize) -> Vec<TableChange> {
         let before = match turn.checked_sub(1) {
             Some(previous) => &probed.turns[previous].tables,
@@ -115,8 +133,10 @@ impl Prober<'_, '_> {
         changes::between(versions, &probed.layouts, &self.ignore)
     }
 
-    /// Returns whether a request has got another status than `usual`, or has not made its last write to a
-    /// compared table. An earlier write may well be needed only once, as that of a row of settings is.
+    /// Returns whether the application has rejected the request `turn`, judging by the successful
+    /// request `usual`. That is the case if `turn` got another status, or lacks the last write that
+    /// `usual` made to a table that is not ignored. Earlier writes are not required, because some
+    /// are needed only once, such as the creation of a row of settings.
     pub(super) fn is_refused(&self, usual: &ProbedTurn, turn: &ProbedTurn) -> bool {
         let is_compared = |name: &str| {
             let tables = usual.tables.iter();
@@ -128,7 +148,9 @@ impl Prober<'_, '_> {
     }
 }
 
-/// Probes a request, and returns the further races that it calls for. Fails only if no race can run.
+/// Sends a request repeatedly, without concurrency, in order to find its races just before a limit
+/// such as a quota, and against a copy with other values. Returns those races. Fails only with an
+/// error that must end the whole scan.
 pub(super) fn run(
     racer: &mut Racer<'_>,
     probe: &ProbeSpec,
@@ -181,7 +203,8 @@ fn follow_ups(prober: &mut Prober<'_, '_>, probe: &ProbeSpec) -> Vec<RaceSpec> {
     let at_limit = limit::find(prober, spec, &twice);
     let has_limit = at_limit.is_some();
     specs.extend(at_limit);
-    // A request that is slow with many rows can still have a rival.
+    // The search for a limit may have timed out because of its many extrapolated rows. That must
+    // not prevent the search for a race with other values.
     prober.is_stopped = false;
     let runs = prober.cost.all_runs;
     specs.extend(rival::races(prober, probe, &twice, has_limit));

@@ -1,9 +1,8 @@
 //! Receives the requests of tests from a plugin of a test runner, such as `pytest --rowlock-scan`.
 //!
-//! The plugin connects to a Unix socket, once for each process that runs tests, and both sides send one
-//! JSON object per line. Rowlock begins with a [`Greeting`]. Each
-//! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
-//! a reply too.
+//! The plugin connects to a Unix socket, once for each process that runs tests, and both sides send
+//! one JSON object per line. Rowlock begins with a [`Greeting`]. Each [`Message`] then gets one
+//! [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets a reply too.
 
 mod runner;
 
@@ -32,16 +31,19 @@ use super::workers::Protection;
 use super::{dump, lock};
 use crate::{Dialect, sanitize};
 
-/// What the connections of one pass share.
+/// The state that all connections from the test runner's processes share during one run of the
+/// tests.
 struct Host<'a> {
     pass: &'a Pass<'a>,
-    /// The change whose functions the pass is to follow.
+    /// The pull request whose changed functions the plugin is to trace. It is set only for the
+    /// first run of the tests.
     change: Option<&'a Change>,
     protection: &'a Protection,
     receive: &'a Receiver<'a>,
     /// The remarks for the summary.
     notes: Mutex<BTreeSet<String>>,
-    /// Since when Rowlock has been waiting for the next test, unless a test is waiting for Rowlock.
+    /// Since when Rowlock has been waiting for the next test, which is used to detect a test that
+    /// hangs. It is `None` while a test is waiting for Rowlock instead.
     silent_since: Mutex<Option<Instant>>,
 }
 
@@ -49,17 +51,22 @@ struct Host<'a> {
 struct Greeting<'a> {
     /// The value of `--on`.
     database: Option<&'static str>,
-    /// The seccomp filter that a [`PausedFork`] installs, if its children can be supervised.
+    /// The seccomp filter that a [`PausedFork`] installs, so that Rowlock can intercept the system
+    /// calls of its children. It is `None` if this system does not support that.
     filter: Option<Vec<u8>>,
-    /// Whether its children get a private view of the files.
+    /// Whether the processes that run the races get a private view of the file system, so that they
+    /// cannot change the user's files.
     confined: bool,
-    /// See [`Pass::tests`].
+    /// The names of the tests to run, in order, or `None` for all; see [`Pass::tests`].
     tests: &'a Option<Vec<&'a str>>,
-    /// See [`Pass::recorded`].
+    /// The tests whose requests are to be recorded with their rows, or `None` if only statements
+    /// are to be noted; see [`Pass::recorded`].
     recorded: &'a Option<BTreeSet<&'a str>>,
-    /// Whether the tests run on the base of a change, so that the requests of a failing test count too.
+    /// Whether the tests run on the base commit of a pull request. New tests often fail there, so
+    /// the plugin then reports the requests of failing tests too.
     is_base: bool,
-    /// Each changed file of the application, with a file that has its content in the base unless it is new.
+    /// The path of each application file that the pull request changes. With it comes the path of a
+    /// temporary file that has its content in the base commit, unless the file is new.
     changed: Option<Vec<(String, Option<String>)>>,
 }
 
@@ -88,19 +95,21 @@ impl<'a> Greeting<'a> {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 enum Message {
-    /// Precedes a request. The reply is a number that names the state until the next `Test`. A pass that
-    /// only notes reads just the schema, and the number means nothing.
+    /// Sent before a request of a test, so that Rowlock reads the database. The reply is a number
+    /// by which the next `Test` message refers to those rows. If this run of the tests only notes
+    /// statements, Rowlock reads just the schema, and the number is meaningless.
     State {
         /// The kind of the tests' database.
         database: String,
-        /// The addresses of the tests' database servers, as `HOST:PORT` or the path of a Unix socket.
+        /// The addresses of the tests' database servers, as `HOST:PORT` or the path of a Unix
+        /// socket.
         #[serde(default)]
         addresses: Vec<String>,
         #[serde(flatten)]
         additions: Additions,
     },
-    /// Follows each test that is noted or recorded. The reply comes when the test may end, and tells whether
-    /// further tests are to run.
+    /// Sent after each test, with its requests. The test's teardown waits for the reply, which says
+    /// whether further tests are to run.
     Test {
         name: String,
         /// The command line that scans this test.
@@ -108,9 +117,10 @@ enum Message {
         /// The arguments of the test runner, whose secrets are masked.
         #[serde(default)]
         arguments: Vec<String>,
-        /// The argument in it that selects this test.
+        /// The argument in `command` that selects this test.
         selector: Option<String>,
-        /// Whether its races must be over before the tests go on.
+        /// Whether the races of this test must end before the test runner continues. The plugin
+        /// sets this if the test has changed files.
         waits: bool,
         position: usize,
         has_passed: bool,
@@ -121,7 +131,7 @@ enum Message {
     },
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
-    /// Follows the last test of all processes.
+    /// Sent once, after all processes of the test runner have finished their tests.
     End(End),
 }
 
@@ -130,9 +140,12 @@ enum Message {
 struct End {
     /// Why requests may be missing, such as an error in the plugin.
     problem: Option<String>,
-    /// A file of the working directory that the tests have imported although they ran on the base.
+    /// A file of the user's working directory that the tests have imported, although they were
+    /// meant to run in the copy with the base commit. Their results would then not be those of the
+    /// base.
     foreign_import: Option<String>,
-    /// How to run the tests again. Only the first pass sends it, and likewise the edits.
+    /// How to run the tests again. The plugin sends this field and `edits` only after the first run
+    /// of the tests.
     invocation: Invocation,
     edits: Edits,
 }
@@ -151,11 +164,12 @@ struct Request {
     socket: Option<PathBuf>,
     /// The reason for which it cannot be raced.
     skip: Option<String>,
-    /// The advice that the user gets for that.
+    /// What the user can do about the reason in `skip`.
     remedy: Option<String>,
     #[serde(default)]
     contents: Contents,
-    /// See [`Captured::functions`].
+    /// The functions changed by the pull request that this request has run; see
+    /// [`Captured::functions`].
     functions: BTreeSet<String>,
     #[serde(default)]
     caller: Caller,
@@ -174,7 +188,8 @@ struct Contents {
     parameters: BTreeMap<String, String>,
     /// The environment variables of the test, and the settings of the application.
     variables: Vec<(String, String)>,
-    /// See [`Captured::choices`].
+    /// The strings that the application's models list as the only valid values of some column; see
+    /// [`Captured::choices`].
     choices: BTreeSet<String>,
 }
 
@@ -242,7 +257,8 @@ impl Client {
         }
     }
 
-    /// Serves the connection until it is closed. Returns its last message if that ends the pass.
+    /// Serves the connection until it is closed. Returns the `End` message if the plugin has sent
+    /// one, which ends this run of the tests.
     fn serve(&mut self, host: &Host<'_>) -> io::Result<Option<End>> {
         self.send(&Greeting::new(host)?)?;
         let reader = host.pass.version.states;

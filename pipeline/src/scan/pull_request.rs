@@ -1,8 +1,9 @@
-//! Scans a change: races the requests that it affects, and reports only the races that its base does not have.
+//! Scans a pull request (the *change*). It races the requests that the change affects, and reports
+//! only the races that do not already exist on its *base*, the commit at which it has branched off.
 //!
-//! Whether a race is new cannot be read from the diff. Removing a lock in one function causes a race on the
-//! unchanged lines of another, and moving code changes the lines of an old race. So each race with a finding
-//! runs on the base too.
+//! Whether a race is new cannot be read from the diff. Removing a lock in one function causes a
+//! race on the unchanged lines of another, and moving code changes the lines of an old race. So
+//! each race with a finding runs on the base too.
 
 mod compare;
 
@@ -24,10 +25,12 @@ use super::suite::Version;
 use crate::run::{Failure, TryFixes};
 use crate::supervise;
 
-/// The least default budget of the races. With a longer test suite, the default is the time of that suite.
+/// The minimum of the default time budget for the races of a pull request. If the test suite takes
+/// longer than this, the default budget is the duration of the suite.
 const BUDGET_MIN: Duration = Duration::from_secs(30);
 
-/// The base of the change. Many scans never need it, so it is copied on first use.
+/// The version of the project before the pull request. Many scans never need to run it, so its copy
+/// of the project is made on first use.
 struct Base<'a> {
     change: &'a Change,
     output: BuildOutput,
@@ -53,19 +56,24 @@ impl<'a> Base<'a> {
     }
 }
 
-/// The state of a scan of a change, after the first pass.
+/// The state of a scan of a pull request, after the tests have run for the first time.
 struct PullRequest<'a, 's> {
     scanner: &'a mut Scanner<'s>,
     head: Version<'a>,
-    /// The notes of the working directory.
+    /// The requests that the tests have sent in their first run, with the pull request's changes in
+    /// place.
     notes: &'a Notes,
     base: Base<'a>,
-    /// The options of a race that is repeated. It belongs to this shard, whatever its identity is now.
+    /// The options for repeating a race on the base commit. They have no `shard`, because the race
+    /// must run in the shard that has found it, although its statements on the base could assign it
+    /// to another.
     repeated: ScanOptions,
     summary: ChangeReport,
 }
 
-/// Races the requests that a change affects. `suite_time` is the duration of the pass that has made the `notes`.
+/// Races the requests that a pull request affects, and separates the new findings from those that
+/// its base commit has too. `notes` has the requests from the first run of the tests, and
+/// `suite_time` is the duration of that run.
 pub(super) fn scan(
     scanner: &mut Scanner<'_>,
     change: &Change,
@@ -129,7 +137,8 @@ pub(super) fn scan(
 }
 
 impl<'a> PullRequest<'a, '_> {
-    /// Selects the requests that have run a changed function, or whose statements or tables differ on the base.
+    /// Selects the requests that have run a changed function, or whose statements or table
+    /// definitions are different on the base commit.
     fn select(&mut self) -> Result<Selection<'a>, Failure> {
         let edits = self.scanner.suite.edits();
         self.summary.changes_application = edits.has_others || !edits.functions.is_empty();
@@ -148,8 +157,10 @@ impl<'a> PullRequest<'a, '_> {
         }))
     }
 
-    /// Notes on the base one test for each distinct request that has run no changed function. Returns the
-    /// requests of those tests that do something else there.
+    /// Finds the requests that the pull request affects although they run no changed function, for
+    /// example through a changed model. For each distinct such request, it runs one test on the
+    /// base commit. Returns the requests of those tests whose statements or table definitions are
+    /// different there.
     fn differing_requests(&mut self) -> Result<BTreeSet<NoteId>, Failure> {
         let notes = self.notes;
         let others = Selection::new(notes, |_, note| note.functions.is_empty().then(String::new));
@@ -169,7 +180,9 @@ impl<'a> PullRequest<'a, '_> {
         } else if self.base.states.vocabulary().definitions
             == self.head.states.vocabulary().definitions
         {
-            // The tests may use a database that was migrated before the scan.
+            // Both versions have the same tables. If migrations have changed nevertheless, the
+            // tests may use a database that was migrated before the scan, so the report lists those
+            // as not checked.
             let files = self.base.change.files_of(FileKind::Application);
             self.summary.idle_migrations = names(files.filter(|file| file.is_migration()));
         }
@@ -181,7 +194,8 @@ impl<'a> PullRequest<'a, '_> {
         Ok(differing.map(|(id, _)| id).collect())
     }
 
-    /// Repeats on the base the races that have findings, and takes out of the report those that are not new.
+    /// Repeats each race that has a finding on the base commit. Findings that occur there too, or
+    /// for which that could not be determined, are moved from the race reports to `self.summary`.
     fn remove_old_findings(&mut self, raced: &mut Raced) -> Result<(), Failure> {
         let changed = self.base.change.files.iter().map(|file| file.path.clone());
         let mut evidence = Evidence::new(&raced.report.races, changed.collect());
@@ -194,7 +208,8 @@ impl<'a> PullRequest<'a, '_> {
             };
             evidence.vocabularies = self.vocabularies();
             open = evidence.open_races(&raced.report);
-            // A test that was written for the change may fail on the base before it reaches an old race.
+            // A test that was written for the change may fail on the base before it reaches an old
+            // race.
             if !have_tests_passed && !open.is_empty() && !supervise::is_interrupted() {
                 self.base.copy()?.undo_tests()?;
                 self.base.states = States::new(self.scanner.options);
@@ -224,7 +239,8 @@ impl<'a> PullRequest<'a, '_> {
                         report.occurrences.push(occurrence);
                     }
                     Age::Old => self.summary.old.push((race, occurrence)),
-                    // The gate lets it pass whether it is new or not.
+                    // This finding would not fail the scan even if it were new, so it need not make
+                    // the scan inconclusive.
                     Age::Undecided(_) if !fails(&occurrence) => report.occurrences.push(occurrence),
                     Age::Undecided(reason) => {
                         self.summary.undecided.push((race, occurrence, reason))
@@ -246,12 +262,14 @@ impl<'a> PullRequest<'a, '_> {
         Ok(())
     }
 
-    /// Returns the names in the databases of both versions, as far as their tests have run.
+    /// Returns the table and column names of the pull request's database and of the base commit's,
+    /// as far as the tests that have run so far reveal them.
     fn vocabularies(&self) -> Vec<Arc<Vocabulary>> {
         vec![self.head.states.vocabulary(), self.base.states.vocabulary()]
     }
 
-    /// Repeats races on the base with the same requests of the same tests. Returns whether those have passed.
+    /// Repeats `races` on the base commit with the same requests of the same tests, and adds the
+    /// results to `evidence`. Returns whether all those tests have passed there.
     fn repeat_tests_on_base(
         &mut self,
         raced: &Raced,
@@ -266,7 +284,8 @@ impl<'a> PullRequest<'a, '_> {
         let mut repeated = self.scanner.race(self.base.version()?, &agenda)?;
         let has_passed = |test| repeated.progress.passed.contains(test);
         let have_passed = agenda.tests.iter().all(has_passed) && repeated.report.problem.is_none();
-        // A request that the base refuses, or for which it has no route, cannot have a race there.
+        // If the base rejects a request or has no route for it, the request cannot have a race
+        // there. So its skipped race is no reason to doubt that a finding is new.
         repeated
             .report
             .races
@@ -281,7 +300,8 @@ impl<'a> PullRequest<'a, '_> {
             if compare::was_repeated(requests, &repeated) {
                 evidence.repeated.push((race.clone(), have_own_passed));
             }
-            // Such a request was perhaps selected only because its test cannot run on the base.
+            // A request that runs no changed function may have been selected only because its test
+            // fails on the base. Its race may well be old, so the finding is undecided.
             let is_unchanged = requests
                 .iter()
                 .all(|id| self.notes.get(*id).functions.is_empty());
@@ -292,8 +312,9 @@ impl<'a> PullRequest<'a, '_> {
         Ok(have_passed)
     }
 
-    /// Notes all tests on the base, and repeats races with its requests to their routes. Returns whether the
-    /// tests have run without a problem.
+    /// Runs all tests on the base commit, and races whichever of their requests go to the routes of
+    /// `races`. This is used if the original requests cannot be repeated there. The results are
+    /// added to `evidence`. Returns whether the tests have run without a problem.
     fn race_routes_on_base(
         &mut self,
         races: &[Race],
@@ -320,10 +341,12 @@ impl<'a> PullRequest<'a, '_> {
         Ok(self.summary.base_problem.is_none())
     }
 
-    /// Repeats in the working directory the races whose errors seem new, now to their end and with fixes.
+    /// Runs the races whose errors seem new once more on the pull request's code, this time to
+    /// their end and with the search for fixes.
     ///
-    /// A search keeps only the most telling symptom of each cause. One that the budget has cut short may
-    /// have another symptom than the complete search of the base, although both have found the same race.
+    /// A search keeps only the most significant symptom of each cause. A search that the time
+    /// budget has cut short may therefore report another symptom than the complete search on the
+    /// base commit did, although both have found the same race.
     fn complete_new_races(&mut self, raced: &mut Raced, evidence: &Evidence) {
         let has_new_error = |report: &&RaceReport| {
             let mut errors = report
@@ -350,7 +373,7 @@ impl<'a> PullRequest<'a, '_> {
             .race(self.head, &repetition(&selection, &races, options))
         {
             Ok(repeated) => replace_results(&mut raced.report, &races, repeated.report),
-            // The findings stand without their fixes.
+            // The findings are still valid, and are reported without fixes.
             Err(failure) => raced
                 .report
                 .notes
@@ -363,7 +386,7 @@ fn names<'a>(files: impl Iterator<Item = &'a ChangedFile>) -> Vec<String> {
     files.map(|file| file.path.display().to_string()).collect()
 }
 
-/// Selects the very requests that some races have sent.
+/// Selects exactly the recorded requests that took part in `races`, and no similar ones.
 fn requests_of<'a>(races: &[Race], raced: &Raced, notes: &'a Notes) -> Selection<'a> {
     let sources = raced
         .sources
@@ -375,7 +398,8 @@ fn requests_of<'a>(races: &[Race], raced: &Raced, notes: &'a Notes) -> Selection
     })
 }
 
-/// Returns an agenda that runs races like the given ones, and no others.
+/// Returns a plan that races the selected requests, but only in races between the same routes as
+/// one of `races`.
 fn repetition<'a>(
     selection: &'a Selection<'a>,
     races: &'a [Race],
@@ -390,7 +414,8 @@ fn repetition<'a>(
     }
 }
 
-/// Replaces the findings of some races by those of their repetitions, if these are complete and have any.
+/// Replaces the findings of some races by those of their repetitions, if these are complete and
+/// have any.
 fn replace_results(report: &mut ScanReport, races: &[Race], repeated: ScanReport) {
     report.cost += repeated.cost;
     for first in report

@@ -1,6 +1,8 @@
-//! Decides which race or probe runs next, and how much of the time budget it gets.
+//! Decides which race or probe runs next, and how much of the time budget it gets. A *probe* is a
+//! search for further races of a request, at a limit such as a quota or with other values.
 //!
-//! The queue is plain data, and never reads the clock. Its threads are in [`workers`](super::workers).
+//! The queue is plain data, and never reads the clock. Its threads are in
+//! [`workers`](super::workers).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,71 +15,95 @@ use super::ScanProgress;
 use super::spec::{ProbeSpec, RaceSpec};
 use crate::run::Failure;
 
-/// The maximum number of races that wait for their full search after a brief one, if they hold a paused process.
+/// Under a time budget, a race first gets a brief search, and then waits in the queue for its full
+/// search. A waiting race may keep a paused test process alive. Once this many races are waiting,
+/// further races with such a process get no full search, in order to limit memory.
 const MAX_RESUMED: usize = 200;
 
-/// Under [`Order::BriefCopiesFirst`], the probes of tests that cannot wait may run in the first quarter of a budget.
+/// The searches for races at a limit or with other values (*probes*) normally run last. Those of a
+/// test that must finish its races before its teardown cannot be postponed. Under
+/// [`Order::BriefCopiesFirst`], they may run only until the time budget divided by this number is
+/// spent, which leaves time for the other tests.
 const EARLY_PROBES_DIVISOR: u32 = 4;
 
 /// How long the test suite waits after it has added the races of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// Until the races of the test are over.
+    /// The suite waits until the races of the test are over.
     ForEnd,
-    /// Until they are about to start, so that the tokens of the test do not expire.
+    /// The suite waits until the races of the test are about to start. Otherwise it could run so
+    /// far ahead that the test's login tokens expire before its races run.
     ForStart,
-    /// Not at all.
+    /// The suite does not wait.
     Never,
 }
 
-/// The order in which the work of a pass runs.
+/// The order in which the races and probes from one run of the tests are executed. A *probe* is a
+/// search for further races, at a limit or with other values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Order {
     /// All work runs in the order of planning, so no request has to wait for long.
     #[default]
     AsPlanned,
-    /// Each request races against a copy of itself. Pairs and probes wait until the pass has no tests left.
+    /// The race of each request against a copy of itself runs first. All other work waits until the
+    /// current run of the tests has no tests left.
     CopiesFirst,
-    /// Like `CopiesFirst`, but under a budget those races begin with a [brief](Assignment::is_brief) search,
-    /// and their full searches wait too. That repeats some runs, and pays if the budget is too short for all.
+    /// Like `CopiesFirst`, but under a time budget the races against copies begin with a
+    /// [brief](Assignment::is_brief) search, and their full searches are postponed too. This
+    /// repeats some runs, but finds more if the budget is too short for all races.
     BriefCopiesFirst,
 }
 
-/// Identifies a race or a probe, in the order of planning. The probe at `(7, 0)` leads to the races at
-/// `(7, 1)`, `(7, 2)` and so on.
+/// Identifies an entry of the queue, in the order of planning. A planned race or probe has 0 as its
+/// second number. A probe searches for further races, and those that the probe at `(7, 0)` finds
+/// are at `(7, 1)`, `(7, 2)` and so on.
 pub(super) type Position = (usize, usize);
 
-/// An entry of the queue.
+/// An entry of the queue: either a race, or a *probe*, which looks for further races of a request
+/// at a limit or with other values.
 pub(super) enum Work {
     Race(RaceSpec),
     Probe(ProbeSpec),
 }
 
-/// The order of work, from first to last. Work of equal priority runs in the order of its positions.
-/// The number in each later variant is the value of [`Queue::finished`] after the brief search of the race.
+/// The priority of an entry of the queue. Earlier variants run first, and entries of equal priority
+/// run in the order of their positions.
+///
+/// Under a time budget, a race may get a brief first search, and be queued again afterward. The
+/// `u32` in such a priority is the value of [`Queue::finished`] when the brief search ended, so it
+/// orders those races by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// Work that runs while the tests are running, by the [rank](super::capture::Role::rank) of its request.
+    /// Work that may start while the tests are still running. It is ordered by the
+    /// [rank](super::capture::Role::rank) of its request, where 0 is the most useful.
     Urgent(usize),
-    /// A slow race that has used up its time slice before the end of its brief search.
+    /// A slow race that was stopped during its brief first search, so that other races could have
+    /// theirs. That search is repeated.
     Yielded(u32),
-    /// A race whose brief search has a finding. Its fixes are worth more than further orders of other races.
+    /// The full search of a race whose brief first search has found an error. It runs early,
+    /// because finding a fix for that error is worth more than trying further orders of other
+    /// races.
     Fixes(Reverse<u32>),
-    /// The full search of a request against itself.
+    /// The full search of a request against a copy of itself, after a brief first search without a
+    /// new error.
     Resumed(u32),
-    /// The full search of two different requests.
+    /// The full search of a race between two different requests, after a brief first search without
+    /// a new error.
     ResumedPair(Reverse<u32>),
-    /// A probe under a budget that is expected to suffice, and the races that it leads to.
+    /// A search for races at a limit or with other values, and the races that it finds, if the time
+    /// budget is expected to suffice for all work.
     Probe,
-    /// A race of two different requests that has had no brief search.
+    /// The first search of a race between two different requests of one test.
     Pair,
-    /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain).
+    /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain): it has a direct call,
+    /// requests from two tests, replaced values, or rows at a limit.
     Extra,
     LateProbe,
 }
 
 impl Priority {
-    /// Returns whether it is that of a full search that follows a brief one.
+    /// Returns whether this is the priority of a race that has had its brief first search, and is
+    /// waiting for its full search.
     fn is_resumed(self) -> bool {
         matches!(
             self,
@@ -86,7 +112,8 @@ impl Priority {
     }
 }
 
-/// The position and the limits of a race or a probe that a worker has taken from the queue.
+/// The position in the queue and the time limits of an entry that a worker thread has taken from
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assignment {
     pub(super) position: Position,
@@ -96,7 +123,8 @@ pub(super) struct Assignment {
     pub(super) is_brief: bool,
     /// The time at which the work must stop, if the scan has a budget.
     pub(super) deadline: Option<Instant>,
-    /// The time at which a race yields, if other requests are waiting for their first race.
+    /// The time at which a race stops and is queued again, so that other requests get their first
+    /// race. It is `None` if no other request is waiting for that.
     pub(super) slice_end: Option<Instant>,
 }
 
@@ -106,31 +134,36 @@ impl Assignment {
     }
 }
 
-/// The races and the probes that have not ended.
+/// The work of a scan that is waiting or running, and its time budget. The work consists of races,
+/// and of *probes*, which look for further races.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: BTreeMap<(Priority, Position), Work>,
     running: BTreeSet<Position>,
-    /// The work that a failure has kept from running, until the caller takes it for the report.
+    /// The entries that will not run because a fatal error has ended the scan. The caller takes
+    /// them from here, and reports the races among them as skipped.
     pub(super) cancelled: Vec<(Position, Work)>,
-    /// The number of races and probes that have been added.
+    /// The total number of entries that have been added, including those that have ended.
     planned: usize,
-    /// The number of assignments that have ended.
+    /// The number of times that a worker has finished a race or a probe. A race with a brief and a
+    /// full search counts twice.
     finished: u32,
-    /// The sum of their durations.
+    /// The total duration of the work that `finished` counts.
     finished_time: Duration,
     /// The time for which work may run.
     budget: Option<Duration>,
-    /// The time during which any work has been running, up to `busy_since`.
+    /// The part of the budget that was used before `busy_since`. It counts the time during which at
+    /// least one worker was busy, so parallel work counts once and idle time not at all.
     spent: Duration,
     busy_since: Option<Instant>,
-    /// The longest time that a worker has taken to start its database server. The budget has grown by it.
+    /// The longest time that a worker has taken to start its database server. This time has been
+    /// added to `budget`, so that starting servers does not use it up.
     startup: Duration,
-    /// The order of the current pass.
+    /// The order in which the work from the current run of the tests is executed.
     pub(super) order: Order,
-    /// The number of tests that the current pass has yet to add.
+    /// The number of tests whose work the current run of the test suite has yet to add.
     pub(super) tests_left: usize,
-    /// Whether the last pass has ended.
+    /// Whether the last run of the tests has ended, so that no further test will add work.
     pub(super) is_closed: bool,
     /// The first error that has ended the scan.
     pub(super) failure: Option<Failure>,
@@ -144,7 +177,8 @@ impl Queue {
         }
     }
 
-    /// Adds the work of a test, and returns the positions of that work and of the races that it may lead to.
+    /// Adds the races and probes of a test. Returns the range of their positions, which also covers
+    /// any races that those probes will add.
     pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
         let first = (self.planned, 0);
         self.tests_left = self.tests_left.saturating_sub(1);
@@ -165,10 +199,13 @@ impl Queue {
         first..(self.planned, 0)
     }
 
-    /// Returns the priority of new work if it can wait for the work of later tests.
+    /// Returns the priority that new work gets if it may be postponed until later tests have added
+    /// theirs.
     fn priority(&self, work: &Work) -> Priority {
         match work {
-            // A new quota shows only at its limit, so the many pairs must not use up the time for that.
+            // A race in a newly added quota shows only just before that quota is used up. So the
+            // search for such limits comes before the many pairs of different requests, which could
+            // use up the budget.
             Work::Probe(_) if self.order == Order::CopiesFirst && self.budget.is_some() => {
                 Priority::Probe
             }
@@ -198,7 +235,8 @@ impl Queue {
         urgent.map(|((_, position), work)| (*position, work))
     }
 
-    /// Returns whether the test that has `added` some work must still wait.
+    /// Returns whether the test suite must still wait before it continues after a test. `added` has
+    /// the positions of that test's work, and `wait` says what the suite is waiting for.
     pub(super) fn blocks_test(&self, added: &Range<Position>, wait: Wait, workers: usize) -> bool {
         let urgent = self.urgent().map(|(position, _)| position);
         let running = self.running.iter().copied();
@@ -247,7 +285,9 @@ impl Queue {
             start: now,
             is_brief,
             deadline: left.map(|left| now + left),
-            // Most races take far less than an equal share, and the first one has to create the tables.
+            // A race may use half of the remaining budget, and not just an equal share. Most races
+            // take far less than their share, and the first one needs extra time to create the
+            // tables.
             slice_end: left
                 .filter(|_| is_brief && is_awaited)
                 .map(|left| now + left / 2),
@@ -255,8 +295,10 @@ impl Queue {
         Some((work, assignment))
     }
 
-    /// Gives back the time in which a race has started its server. The most useful race comes first, and under
-    /// a short budget it would otherwise yield before its first run. Workers start their servers side by side.
+    /// Extends the time budget and the deadlines of `assignment` by the time that its worker has
+    /// taken to start a database server. Otherwise, under a short budget, the first and most useful
+    /// race could be stopped before its first run. Workers start their servers in parallel, so the
+    /// budget grows only by the longest of these times.
     pub(super) fn excuse_startup(&mut self, assignment: &mut Assignment, startup: Duration) {
         let added = startup.saturating_sub(self.startup);
         self.startup += added;
@@ -273,7 +315,8 @@ impl Queue {
         self.finished_time += now - ended.start;
     }
 
-    /// Ends a probe, and adds the races that it has led to. They precede the later probes.
+    /// Marks a probe as finished, and adds the further races (`specs`) that it has found. These run
+    /// before the probes that were planned later.
     pub(super) fn end_probe(&mut self, ended: Assignment, specs: Vec<RaceSpec>, now: Instant) {
         self.end(ended, now);
         self.planned += specs.len();
@@ -283,7 +326,8 @@ impl Queue {
         }
     }
 
-    /// Ends a race, and adds it again if a brief search has left orders to try.
+    /// Marks a race as finished. If it has had only a brief search that left some orders untried,
+    /// it is queued again.
     pub(super) fn end_race(
         &mut self,
         ended: Assignment,

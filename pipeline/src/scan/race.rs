@@ -1,4 +1,5 @@
-//! Runs a race or a probe, on a temporary server or on the simulator.
+//! Runs a race on a temporary database server or on the simulator. It also runs *probes*, which
+//! send requests one after another in order to find further races.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -35,30 +36,35 @@ use crate::run::suite::SelectedCase;
 use crate::run::{Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer};
 use crate::{Exploration, Granularity, Note, Verdict, Violation, supervise};
 
-/// The time limit of a race, as a last resort. A request that hangs is noticed much earlier, and the
-/// number of runs or states has a limit too.
+/// The time limit of a race, as a last resort. A request that hangs is noticed much earlier, and
+/// the number of runs or states has a limit too.
 const RACE_TIME: Duration = Duration::from_secs(300);
 
-/// The number of states after which a race is cut short. Unlike a time, it does not depend on the load.
+/// The number of explored states after which the search of a race is cut short. Unlike a time
+/// limit, this does not depend on the load of the machine.
 const STATES_MAX: u64 = 100_000;
 
-/// The time limit for the fixes of one occurrence: a constant, and a multiple of the time of its race.
+/// The time limit for trying the fixes of one violation. It is this constant, plus this multiple of
+/// the time that the search of its race took.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
 
-/// The result of a probe, with the facts that are needed to turn its changes into a script.
+/// The result of a *probe*, which sends requests one after another. It includes the facts that are
+/// needed to turn their changes into an SQL script.
 #[derive(Debug)]
 pub(super) struct Probed {
     /// The tables before the first request.
     pub(super) initial: Arc<[Table]>,
     pub(super) turns: Vec<ProbedTurn>,
     pub(super) layouts: Arc<Layouts>,
-    /// How far the times in its rows are ahead of those in the state of the race.
+    /// How far the timestamps in these rows have been moved forward from those that were recorded
+    /// in the test.
     pub(super) shift: TimeShift,
 }
 
-/// The reason that a probe has no result.
+/// The reason why a run of requests one after another (a *probe*) has no result.
 pub(super) enum ProbeError {
-    /// There is no server, or it lacks a table that the requests use. The report says so already.
+    /// No real database server is available, or the server has rejected a table that the requests
+    /// use. The report already mentions this elsewhere.
     Impossible,
     /// The rows do not load, a request has not ended, or the server has failed.
     Run(ProxyError),
@@ -66,7 +72,7 @@ pub(super) enum ProbeError {
     Fatal(Failure),
 }
 
-/// The settings and the outputs that all races and probes of one thread share.
+/// The settings and the outputs that are shared by all races that one worker thread runs.
 pub(super) struct RaceContext<'a> {
     pub(super) options: &'a ScanOptions,
     pub(super) results: &'a Mutex<Results>,
@@ -84,7 +90,8 @@ impl RaceContext<'_> {
         Checker::new(&self.config, &(), 1)
     }
 
-    /// Calls `body` with the backend for a case on a server. Returns its result, and the work that it took.
+    /// Calls `body` with a backend that runs `case` on the real database server behind `proxy`.
+    /// Returns the result of `body`, and the numbers of runs and starts that it took.
     fn with_server<T>(
         &self,
         proxy: &mut Proxy,
@@ -109,15 +116,19 @@ impl RaceContext<'_> {
     }
 }
 
-/// Runs one race or probe after another on one thread, and keeps its servers between them.
+/// Runs the races of one worker thread, and the preliminary runs (*probes*) that look for further
+/// races. It keeps its database servers running between them.
 pub(super) struct Racer<'a> {
     pub(super) context: RaceContext<'a>,
-    /// The server of each database that has been needed, or `None` if the simulator takes its place.
+    /// The server of each database that has been needed, or `None` if the simulator takes its
+    /// place.
     servers: BTreeMap<&'static str, Option<Proxy>>,
     forks: WarmForks,
-    /// The changes to each translated schema of which a server has refused a part.
+    /// For each schema that was translated from SQLite and partly rejected by the server, the
+    /// changes that make the server accept it. The key is the schema's script.
     adaptations: BTreeMap<Arc<str>, Adaptation>,
-    /// The layouts of the tables of each schema that has been probed.
+    /// A cache of the primary keys, foreign keys and generated columns of the tables in each
+    /// schema. The key is the schema's script.
     layouts: BTreeMap<Arc<str>, Arc<Layouts>>,
 }
 
@@ -153,7 +164,8 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Starts the database server of a race unless it is running, and returns the time that this has taken.
+    /// Starts the database server of a race unless it is running, and returns the time that this
+    /// has taken.
     pub(super) fn start_server(&mut self, spec: &RaceSpec) -> Result<Duration, Failure> {
         if self.servers.contains_key(spec.state.database.name()) {
             return Ok(Duration::ZERO);
@@ -171,7 +183,8 @@ impl<'a> Racer<'a> {
         spec: &RaceSpec,
         assignment: Assignment,
     ) -> Result<RaceReport, Failure> {
-        // The rows must not age while the server starts.
+        // The server is started first. The timestamps in the rows are moved to the present below,
+        // and would fall behind again during a slow start.
         self.prepare(spec)?;
         let adaptation = self.adaptations.get(&spec.state.schema).cloned();
         let known = self.context.profile.borrow().clone();
@@ -181,8 +194,10 @@ impl<'a> Racer<'a> {
             let mut report = racer.attempt(spec, assignment)?;
             cost += report.cost;
             report.cost = cost;
-            // A request counts as irreproducible only if it is so from every version of the rows. So each
-            // attempt starts from the same profile, and only those on the last schema contribute to it.
+            // The profile records which requests no longer behave as in their tests. A request
+            // belongs there only if that is so with every version of the initial rows. So each
+            // attempt starts from the same profile, and only the attempts with the last schema
+            // contribute to it.
             let latest = racer.context.profile.replace(known.clone());
             match &mut learned {
                 Some((schema, first)) if *schema == spec.state.schema => {
@@ -193,7 +208,9 @@ impl<'a> Racer<'a> {
             let mismatches = Mismatch::of_race(&report);
             Ok((report, mismatches))
         })?;
-        // Rows or values that Rowlock has made say nothing about the later races of a request.
+        // If the scan has computed the rows or replaced values, a request may misbehave for that
+        // reason alone. The profile is then discarded, so that it does not affect the request's
+        // later races.
         let has_recorded_rows = spec.race.basis.is_repetition() || spec.is_pair();
         if has_recorded_rows
             && spec.swap.is_empty()
@@ -204,7 +221,8 @@ impl<'a> Racer<'a> {
         Ok(report.unwrap_or_else(|reason| spec.skipped(reason)))
     }
 
-    /// Sends the requests of `processes` one after another, and adds the work to `cost`.
+    /// Sends requests of a race one after another, and adds the work to `cost`. `processes` lists
+    /// which to send, with 0 for the race's first request and 1 for its second.
     pub(super) fn probe(
         &mut self,
         spec: &RaceSpec,
@@ -256,7 +274,8 @@ impl<'a> Racer<'a> {
         probed.unwrap_or(Err(ProbeError::Impossible))
     }
 
-    /// Gives the next race a server in a known state. If the old one has stopped by itself, the report says so.
+    /// Discards the database server of a race, so that the next race starts a new one in a known
+    /// state. If the old server has stopped by itself, a note in the report says so.
     pub(super) fn discard_server(&mut self, spec: &RaceSpec) {
         if let Some(Some(proxy)) = self.servers.remove(spec.state.database.name())
             && let Err(failure) = check_alive(&proxy)
@@ -268,7 +287,8 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Returns the case of a race, and starts its database server unless that is running.
+    /// Returns the input for the search of a race, and starts its database server unless that is
+    /// running.
     fn prepare(&mut self, spec: &RaceSpec) -> Result<Case, Failure> {
         let case = spec.case(self.context.options, &mut self.forks)?;
         let name = spec.state.database.name();
@@ -301,7 +321,9 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Returns `adaptation` with further changes, if the server needs some for the initial database.
+    /// Loads the initial database of a race statement by statement, and extends `adaptation` with
+    /// the changes that make the server accept these tables from SQLite. Returns `None` if no
+    /// further change is needed or possible.
     fn adapt(
         &mut self,
         spec: &RaceSpec,
@@ -313,7 +335,8 @@ impl<'a> Racer<'a> {
             return Ok(None);
         };
         let mut load = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
-        // The race has been skipped, and its reason stands if the server fails now.
+        // The race has already been skipped. If the server fails now, the original reason for that
+        // is reported.
         if !adaptation.learn(state, &mut load).unwrap_or(false) {
             return Ok(None);
         }
@@ -325,7 +348,8 @@ impl<'a> Racer<'a> {
         Ok(Some(adaptation))
     }
 
-    /// Runs a race from one initial database. The report keeps its occurrences after any later error or panic.
+    /// Runs a race from one version of its initial database. Violations that were found stay in the
+    /// report even if an error or a panic occurs later.
     fn attempt(&mut self, spec: &RaceSpec, assignment: Assignment) -> Result<RaceReport, Failure> {
         let case = self.prepare(spec)?;
         let time_slice = assignment.slice_end.map(TimeSlice::until).map(Rc::new);
@@ -384,16 +408,19 @@ impl RaceAttempt<'_> {
         let _core = context.config.explore.threads.occupy();
         let scenario = spec.scenario(case, &script_for_simulator(&spec.state));
         let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
-        // The rows hold the times at which the test ran.
+        // The rows have timestamps from when the test really ran. This flag makes the simulator's
+        // clock start at the current time, to match them.
         selected.is_imported = true;
         let mut simulator = Simulator::new(context.checker().context(&selected), &spec.known_turns);
         let ending = self.check(&mut simulator, &selected);
-        // Each program runs on its own, against the replies that the simulator has computed.
+        // On the simulator, each run starts one program and feeds it the replies that the simulator
+        // has computed. So the numbers of runs and of starts are equal.
         self.report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
         ending
     }
 
-    /// Fails if the server is lost.
+    /// Runs the race on a real database server. Fails if that server has stopped or cannot be
+    /// reached.
     fn on_server(&mut self, proxy: &mut Proxy, case: &Case) -> Result<Ending, Failure> {
         let RaceAttempt { context, spec, .. } = *self;
         let slice = self.time_slice.clone();
@@ -410,14 +437,16 @@ impl RaceAttempt<'_> {
             ending
         });
         self.report.cost = work;
-        // After a finding, neither the search nor the trials of fixes return the loss of the server as an error.
+        // Once there is a finding, neither the search nor the trials of fixes return an error if
+        // the database server stops. So that is checked here.
         if matches!(ending, Ok(Ok(Verdict::Incomplete(_)))) || !self.report.occurrences.is_empty() {
             check_alive(proxy)?;
         }
         ending
     }
 
-    /// Searches the case, adds its violations to the report, announces them, and then tries their fixes.
+    /// Searches the orders of the race's statements, adds the violations to the report, announces
+    /// them to the user, and then tries fixes for them.
     fn check(
         &mut self,
         backend: &mut dyn Backend,
@@ -461,7 +490,8 @@ impl RaceAttempt<'_> {
         }
         self.add_occurrences(selected, &found, &notes, elapsed);
         for occurrence in &self.report.occurrences {
-            // In a scan of a change, only the base will show whether the finding is new.
+            // In a scan of a pull request, nothing is announced yet. Only the later run on the base
+            // commit shows whether the finding is new.
             if context.options.since.is_none()
                 && lock(context.results).announce(&spec.race, occurrence)
             {
@@ -475,7 +505,8 @@ impl RaceAttempt<'_> {
         Ok(Ok(found.verdict_without_violations()))
     }
 
-    /// Adds an occurrence for each [`reported`] violation, with details unless it is accepted.
+    /// Adds each [`reported`] violation of a search to the race's report. A violation that a
+    /// comment or the baseline accepts is added without its counterexample.
     fn add_occurrences(
         &mut self,
         selected: &SelectedCase<'_>,
@@ -485,7 +516,8 @@ impl RaceAttempt<'_> {
     ) {
         let checker = self.context.checker();
         let policy = &self.context.options.check.policy;
-        // The report also has the message and the detail of an accepted occurrence.
+        // Even an accepted violation has its message and its detail in the report, so the secrets
+        // in those must be masked too.
         remember_secrets(selected, found);
         for violation in reported(self.spec, found) {
             let mut occurrence = Occurrence::new(violation, self.spec.state.database);
@@ -508,7 +540,8 @@ impl RaceAttempt<'_> {
                         && !violation.is_for_review()
                         && !occurrence.assumes_caller;
                 }
-                // A search on a server has shown each of its violations twice.
+                // A search on a real server has already reproduced each of its violations, so they
+                // count as confirmed.
                 let server = self.report.server.clone().filter(|_| self.is_on_server);
                 details.confirmation = server.map(|server| ConfirmationReport {
                     case: selected.named.clone(),
@@ -526,7 +559,7 @@ impl RaceAttempt<'_> {
         }
     }
 
-    /// Tries fixes for each occurrence that the report of the scan may show.
+    /// Tries fixes for each violation of this race that the scan's report may show in detail.
     fn add_fixes(
         &mut self,
         backend: &mut dyn Backend,
@@ -542,7 +575,8 @@ impl RaceAttempt<'_> {
             .iter_mut()
             .zip(reported(self.spec, found))
         {
-            // The lock of such a race belongs in the caller, and a trial could only change the scan's own query.
+            // If the race depends on the function's caller, the lock belongs in that caller. A
+            // trial could only add it to the query with which the scan itself loads the arguments.
             let is_wanted = occurrence.is_new_error()
                 && !occurrence.assumes_caller
                 && !violation.is_for_review()
@@ -557,7 +591,8 @@ impl RaceAttempt<'_> {
                 let spent = Duration::ZERO;
                 let fixed =
                     checker.add_fixes(backend, selected, surroundings, options, spent, details);
-                // An error in a trial does not cast doubt on the occurrence.
+                // If trying a fix fails with an error, the violation is still valid, and is
+                // reported without fixes.
                 if fixed.is_err() {
                     details.fixes = None;
                 }
@@ -566,7 +601,9 @@ impl RaceAttempt<'_> {
     }
 }
 
-/// Returns the violations of a search that become occurrences.
+/// Returns the violations of a search that the scan reports. It drops those in which only a page
+/// shows an outdated session, such as a repeated flash message. In a race against a copy with other
+/// values, it also drops those whose only stale value came from the cache.
 fn reported<'a>(
     spec: &RaceSpec,
     found: &'a Exploration,
@@ -577,7 +614,8 @@ fn reported<'a>(
     })
 }
 
-/// The verdict of a search apart from its violations, or the reason that it has none.
+/// How the search of a race has ended: the verdict that it would have without its violations, which
+/// shows whether it was complete, or the reason why it has no verdict.
 type Ending = Result<Verdict, Reason>;
 
 fn cost(spec: &RaceSpec, all_runs: u64, starts: u64) -> Cost {
@@ -588,7 +626,8 @@ fn cost(spec: &RaceSpec, all_runs: u64, starts: u64) -> Cost {
     }
 }
 
-/// Returns how far a race has come. `stop` is the reason for which the scan has stopped it, if any.
+/// Returns whether the search of a race was complete, cut short or skipped. `stop` is set if the
+/// time limit or the user has stopped the scan.
 fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Coverage {
     use VacuousReason::{NoContention, NoRowWritten};
     let reason = match ending {
@@ -597,7 +636,8 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
         }
         Ok(Verdict::Incomplete(reason)) => match reason.cause() {
             IncompleteReason::Program(cause) => Reason::Other(cause.clone()),
-            // No limit is so low that it stops a search before its first run.
+            // No limit is so low that it stops a search before its first run, so the cause must be
+            // something else.
             cause if report.runs == 0 => Reason::Other(cause.to_string()),
             limit => Reason::Unfinished(limit.to_string()),
         },
@@ -606,7 +646,8 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
         Err(reason) => reason,
     };
     match stop {
-        // Stopping a run makes it fail in some way, which is not the cause.
+        // Stopping a run makes it fail with some error, but that error is only a consequence, so it
+        // is not reported.
         Some(stop) => Coverage::CutShort(stop),
         None if report.runs > 0 || !report.occurrences.is_empty() => Coverage::CutShort(reason),
         None => Coverage::Skipped(reason),

@@ -32,26 +32,28 @@ use crate::{Dialect, input, supervise};
 /// An application, and the command that sends requests to it.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
-    /// The shell command that starts the application. It must listen on 127.0.0.1, at a fixed port or
-    /// at the one that it gets in the variable `PORT` and in place of `{port}`.
+    /// The shell command that starts the application. It must listen on 127.0.0.1, at a fixed port
+    /// or at the one that it gets in the variable `PORT` and in place of `{port}`.
     pub server: String,
     /// The program that sends the requests, followed by its arguments. It gets their address in the
     /// variables `BASE_URL` and `PORT`, and in place of `{url}` and `{port}`.
     pub command: Vec<String>,
     /// The SQL files and directories of migrations that run before the application starts.
     pub setup: Vec<PathBuf>,
-    /// A shell command that runs before those.
+    /// A shell command, such as the application's migrations, that runs before the files in
+    /// `setup`.
     pub setup_command: Option<String>,
-    /// The port to which the requests are sent, if it is fixed. It also selects among the fixed ports of
-    /// the application.
+    /// The port to which the requests are sent, if it is fixed. It also selects among the fixed
+    /// ports of the application.
     pub port: Option<u16>,
 }
 
 /// Runs an application and its traffic on a temporary server, and then races the requests.
 ///
 /// # Errors
-/// Fails if the database server or the application does not start, if the setup fails, if no request
-/// arrives, if a service is a database server, or if the application uses only SQLite. A failure of the traffic command is otherwise part of the report.
+/// Fails if the database server or the application does not start, if the setup fails, if no
+/// request arrives, if a service is a database server, or if the application uses only SQLite. A
+/// failure of the traffic command is otherwise part of the report.
 pub fn record(
     traffic: &Traffic,
     options: &ScanOptions,
@@ -85,7 +87,8 @@ pub fn record(
 }
 
 impl Traffic {
-    /// Returns the same commands for the base of a change.
+    /// Returns the same commands with their paths redirected to the copy of the project that has
+    /// the base commit of a pull request.
     fn relocated(&self, base: &BaseCopy<'_>) -> Traffic {
         let setup = self.setup.iter().map(|path| base.path(path));
         let exports = base.search_paths();
@@ -95,7 +98,8 @@ impl Traffic {
         Traffic {
             server: script(&self.server),
             command,
-            // The change may have added one of the files.
+            // The pull request may have added one of the setup files, which then does not exist on
+            // the base.
             setup: setup.filter(|path| path.exists()).collect(),
             setup_command: self.setup_command.as_ref().map(script),
             port: self.port,
@@ -103,7 +107,8 @@ impl Traffic {
     }
 }
 
-/// The traffic command as a test suite.
+/// Presents the user's command that sends HTTP requests as a test suite. The command runs only once
+/// for each version of the code, and later runs of the "tests" are served from that recording.
 struct Recorder<'a> {
     traffic: &'a Traffic,
     options: &'a ScanOptions,
@@ -111,8 +116,9 @@ struct Recorder<'a> {
     /// The command line of the scan, up to the traffic command.
     command: String,
     change: Option<&'a Change>,
-    /// The recording of each version. The key is `None` for the working directory, and otherwise tells
-    /// whether the base has its own tests.
+    /// The recording of each version of the code. The key is `None` for the working directory. For
+    /// the base commit of a pull request, it is `Some(true)` with the base's own test files, and
+    /// `Some(false)` with those of the pull request.
     recordings: BTreeMap<Option<bool>, Recording>,
 }
 
@@ -125,7 +131,8 @@ impl Suite for Recorder<'_> {
         let base = pass.version.base;
         let record =
             |traffic: &Traffic| run(traffic, self.options, pass.version.states, self.observer);
-        // The races come later, because other instances of the application could disturb the traffic.
+        // All traffic is recorded before any race starts, because the instances of the application
+        // that a race starts could disturb the traffic.
         let recording = match (
             self.recordings.entry(base.map(|base| base.has_own_tests)),
             base,
@@ -135,7 +142,8 @@ impl Suite for Recorder<'_> {
             (Entry::Vacant(entry), Some(base)) => {
                 self.observer
                     .repeating("Running the traffic command on the base commit");
-                // The change may be what makes the application start.
+                // A failure on the base does not end the scan, because the pull request may be what
+                // makes the application start.
                 entry.insert(
                     record(&self.traffic.relocated(base)).unwrap_or_else(|failure| Recording {
                         problem: Some(failure.to_string()),
@@ -177,7 +185,8 @@ impl Suite for Recorder<'_> {
     }
 }
 
-/// Names the parts of a recording after the numbers of their requests.
+/// Turns each part of a recording into a test. The real tests are unknown, so each is named after
+/// the numbers of its requests, as in `requests 4 to 7`.
 fn tests_of(recording: &Recording, command: &str) -> Vec<Test> {
     let mut tests = Vec::new();
     let mut last = 0;
@@ -217,7 +226,8 @@ fn shell(command: &str) -> Vec<String> {
     ["sh", "-c", command].map(str::to_owned).into()
 }
 
-/// Returns the server to record on: that of the races, unless that is an existing one.
+/// Returns the database server on which the traffic is recorded. It is always a temporary one. If
+/// the user has chosen a kind or version of temporary server for the races, it is the same.
 fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
     match &options.check.real {
         Some(target @ (Target::Postgres | Target::PostgresVersion(_) | Target::MySql(..))) => {
@@ -232,7 +242,8 @@ fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
     }
 }
 
-/// Returns a case that has the setup.
+/// Returns a case that only serves to set up the database for the recording, with the user's setup
+/// command and files.
 fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure> {
     let dialect = options.database.unwrap_or(Dialect::Postgres);
     let scenario = ProgramScenario {
@@ -291,7 +302,8 @@ fn run(
     recorded.map_err(failure)?
 }
 
-/// Returns the command line of the scan, divided where further options can be added.
+/// Returns the command line that repeats this scan, in two parts: the options, and ` -- ` with the
+/// traffic command. Further options, such as `--only`, can be inserted between them.
 fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
     let rowlock = super::program();
     let mut line = format!("{rowlock} scan --server {}", shell_word(&traffic.server));

@@ -1,4 +1,5 @@
-//! Collects the results of the races and the probes, which end in any order.
+//! Collects the results of the races, and of the searches for further races (*probes*). They arrive
+//! from the worker threads in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +16,15 @@ use super::workers::Sources;
 pub(super) const NOT_PROBED: &str =
     "Not raced at a limit (such as a quota) or with other values (as from a second user)";
 
-/// Why a request may have races that were not looked for.
+/// Why the scan could not look for the races of a request at a limit, such as a quota, or against a
+/// copy with other values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Gap {
     OutOfTime,
     Unrepeatable,
     Bulk,
-    /// The states that were made for it do not load, or real requests have refuted them.
+    /// The rows that the scan has extrapolated for many such requests do not load, or differ from
+    /// what real requests produce.
     Unconfirmed,
 }
 
@@ -44,24 +47,33 @@ impl Gap {
     }
 }
 
-/// Orders the occurrences of a finding, the most useful first: by kind, then a plain race before any other,
-/// then a request against itself before a pair, and then by position.
+/// Orders the violations that belong to one finding, so that the most useful to show is the
+/// smallest. It compares the severity of the kind, then whether the race is not a plain one (HTTP
+/// requests of one test with their recorded rows and values), then whether it has two different
+/// requests, and then its position in the order of planning.
 type Rank = (FindingKind, bool, bool, Position);
 
-/// The results so far.
+/// The results of the races and probes that have ended so far.
 #[derive(Default)]
 pub(super) struct Results {
     reports: BTreeMap<Position, RaceReport>,
-    /// The tentative races that were skipped, each with its reason. They have no reports.
+    /// The races between two different requests that were tried speculatively and had to be
+    /// skipped, each with its reason. They appear only in a remark, and are not counted as skipped.
     pub(super) unraced: Vec<(Race, String)>,
-    /// The routes whose probes have left something out, by the cause.
+    /// The routes for which the scan could not look for races at a limit or with other values,
+    /// grouped by the reason.
     gaps: BTreeMap<Gap, BTreeSet<String>>,
-    /// A skipped race for each probe that this machine could not run, in place of those that it might have found.
+    /// A skipped race for each search for further races (*probe*) that a restriction of this
+    /// machine has prevented. It is a placeholder for the races that the probe might have found,
+    /// and keeps the scan from passing.
     denied_probes: BTreeMap<Position, RaceReport>,
-    /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
-    /// since their occurrence may be shown although it is not the worst.
+    /// For each finding, the rank of the most useful violation for which fixes were tried. The flag
+    /// in the key separates the races against a copy with other values, because the report may show
+    /// such a violation even if it is not the most severe.
     fixed: BTreeMap<(FindingKey, bool), Rank>,
-    /// The key of each race that probes have led to, with the position of the first such probe.
+    /// The key of each additional race, at a limit or with other values, with the position of the
+    /// earliest planned search that has produced it. This keeps similar requests from adding the
+    /// same race again.
     reserved: BTreeMap<u64, Position>,
     announced: BTreeSet<FindingKey>,
     pub(super) cost: Cost,
@@ -71,13 +83,17 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Returns whether to tell the user of an occurrence at once, and if so, marks its finding as announced.
+    /// Returns whether a violation should be announced to the user while the scan is still running.
+    /// That is the case if it is an error that is not accepted, and no other violation of the same
+    /// finding has been announced. The finding is then marked as announced.
     pub(super) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
         occurrence.is_new_error() && self.announced.insert(occurrence.key(race))
     }
 
-    /// Returns whether an occurrence may be the one that is shown for its finding. Whichever thread is
-    /// faster, the one with the best rank gets fixes.
+    /// Returns whether fixes should be tried for a violation, and records the attempt. Many
+    /// violations can belong to one finding, of which the report shows only the most useful. So
+    /// fixes are tried only if this one ranks best among those seen so far. The best one overall
+    /// thus gets fixes, in whichever order the threads finish.
     pub(super) fn wants_fixes(
         &mut self,
         at: Position,
@@ -96,8 +112,10 @@ impl Results {
         self.reserved.get(&key).is_some_and(|first| *first <= at)
     }
 
-    /// Returns whether the probe at a position gets a race that the probes of similar requests lead to as
-    /// well. Whichever thread is faster, the first of them gets it.
+    /// Claims the additional race with this `key` for the search at position `at`. Similar requests
+    /// lead to the same race, so this returns false if a search at the same or an earlier position
+    /// has claimed it. The earliest position thus always gets the race, in whichever order the
+    /// threads finish.
     pub(super) fn reserve(&mut self, key: u64, at: Position) -> bool {
         let is_first = !self.is_reserved(key, at);
         if is_first {
@@ -106,7 +124,8 @@ impl Results {
         is_first
     }
 
-    /// Adds the report of a race, and keeps the occurrences of an earlier search of it.
+    /// Adds the report of a race. If the race has had an earlier, brief search, the violations from
+    /// that search are kept.
     pub(super) fn add(&mut self, at: Position, spec: &RaceSpec, report: RaceReport) {
         self.cost += report.cost;
         let basis = spec.race.basis.name();
@@ -123,20 +142,23 @@ impl Results {
             cost += earlier.cost;
         }
         match (earlier, report.coverage.clone()) {
-            // By now the budget may be used up, or the tokens of the test may have expired.
+            // The second search could not start, for example because the budget is used up or the
+            // test's login tokens have expired. The results of the first search still count.
             (Some(earlier), Coverage::Skipped(reason)) => {
                 report = earlier;
                 report.coverage = Coverage::CutShort(reason);
             }
             (Some(earlier), _) => {
                 report.keep_occurrences(earlier.occurrences);
-                // A search that has only just begun again does not undo the earlier runs.
+                // If the second search was stopped early, the runs of the first search still count.
                 report.runs = report.runs.max(earlier.runs);
             }
             // Another machine would run this race, so the scan must not pass without it.
             (None, Coverage::Skipped(Reason::Machine { .. })) => {}
             (None, Coverage::Skipped(reason)) if !reason.is_external() => {
-                // Rows that Rowlock has made are no reason to complain about a request.
+                // If a request fails on rows that the scan has computed, or in a speculative pair,
+                // that is not the application's fault. It only gets a remark, and does not count as
+                // skipped.
                 if spec.race.basis.limit.is_some() {
                     return self.skip_limit(spec, reason.as_str());
                 } else if spec.is_tentative {
@@ -149,7 +171,8 @@ impl Results {
         self.reports.insert(at, report);
     }
 
-    /// Accounts for work that the queue has cancelled.
+    /// Reports a race as skipped if the queue has cancelled it after a fatal error. A cancelled
+    /// probe is not reported.
     pub(super) fn cancel(&mut self, at: Position, work: Work) {
         if let Work::Race(spec) = work {
             self.store(at, &spec, spec.skipped(Reason::Interrupted));
@@ -162,7 +185,8 @@ impl Results {
         self.notes.insert(note);
     }
 
-    /// Accounts for a probe that has failed for a [`Reason::Machine`].
+    /// Records that a restriction of this machine ([`Reason::Machine`]) has prevented the search
+    /// for further races of a request. The report will count that as a skipped race.
     pub(super) fn deny_probe(&mut self, at: Position, spec: &RaceSpec, reason: Reason) {
         self.denied_probes.insert(at, spec.skipped(reason));
     }
@@ -176,7 +200,8 @@ impl Results {
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
         for mut probe in self.denied_probes.into_values() {
-            // The request's own race has usually been denied too.
+            // The request's race against its own copy has usually been skipped for the same reason,
+            // and one entry is enough.
             let is_same =
                 |other: &RaceReport| other.race == probe.race && other.coverage == probe.coverage;
             if !report.races.iter().any(is_same) {

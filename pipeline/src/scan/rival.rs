@@ -1,8 +1,12 @@
-//! Makes a second request with other values, for the races that a copy cannot show.
+//! Makes a second request with other values, for the races that an exact copy cannot show.
 //!
-//! An invitation that is accepted twice by one person adds one member, and a key whose name is taken does
-//! not count toward a quota. A *rival* is the same request, for which the database sees other values
-//! ([`Swap`]). That needs no knowledge of logins, signatures or the formats of bodies.
+//! For example, if one person accepts an invitation twice, only one member is added, but two
+//! different people might both get in. Likewise, a second key with the same name is rejected as a
+//! duplicate, and so never exceeds a quota.
+//!
+//! A *rival* simulates such a second user. It is the same HTTP request, but the proxy replaces some
+//! of its strings, such as an email address, on their way to and from the database ([`Swap`]). That
+//! needs no knowledge of logins, signatures or the formats of bodies.
 
 mod values;
 
@@ -24,8 +28,12 @@ use super::probe::{Prober, has_crashed, race_key};
 use super::race::Probed;
 use super::spec::{ProbeSpec, RaceSpec};
 
-/// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
-/// `has_limit` is whether those have led to a limit.
+/// Returns the races of a request against its *rival*, which is a copy with other values, as from a
+/// second user. There is one from the test's rows if the two compete for the same rows, and one
+/// just before a limit if only different values can reach that.
+///
+/// `twice` is the result of sending the request and an exact copy one after another. `has_limit` is
+/// whether exact copies already reach a limit.
 pub(super) fn races(
     prober: &mut Prober<'_, '_>,
     probe: &ProbeSpec,
@@ -43,7 +51,8 @@ pub(super) fn races(
     let [first, copy, rival] = [(&both, 0), (twice, 1), (&both, 1)];
     let [first, copy, rival] = [first, copy, rival].map(|(run, turn)| prober.changes(run, turn));
     let is_refused = prober.is_refused(&both.turns[0], &both.turns[1]);
-    // Otherwise the copy has done the same work, and its races have covered that.
+    // If the rival changes as many rows as an exact copy does, the races against that copy have
+    // usually covered its work.
     let does_more = written_rows(&rival) != written_rows(&copy);
     let is_contested = is_refused
         || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &spec.swap));
@@ -72,7 +81,9 @@ pub(super) fn races(
     specs
 }
 
-/// Returns the race of a request with a rival in place of its copy, if it stores values that can be swapped.
+/// Returns the race of a request against a copy with other values. Returns `None` if the request
+/// stores no value that can be replaced. `changes` are the changes that the request has made to the
+/// database.
 fn with_rival(probe: &ProbeSpec, twice: &Probed, changes: &[TableChange]) -> Option<RaceSpec> {
     let state = &probe.spec.state;
     let known = Known::new(&twice.initial, &state.schema, state.database);
@@ -88,15 +99,20 @@ fn with_rival(probe: &ProbeSpec, twice: &Probed, changes: &[TableChange]) -> Opt
     (!spec.swap.is_empty()).then_some(spec)
 }
 
-/// Has the substitute of a secret masked too. That of a rival reveals all of the secret but one character.
+/// If `value` is a known secret, registers `substitute` as one too, so that reports mask it. A
+/// substitute can differ from the original in only one character, and so would reveal nearly all of
+/// it.
 pub(super) fn keep_secret(value: &str, substitute: &str) {
     if redact::mask(value) != value {
         redact::remember(|secrets| secrets.add_field("password", substitute));
     }
 }
 
-/// Returns whether the compared rows suffice to refuse the rival. Otherwise the original has only used up
-/// something in their session, such as a completed form, and another person would have a session of their own.
+/// The second request in `both`, a copy with other values, was rejected after the original. Returns
+/// whether the original's changes to the tables that are not ignored are enough to cause that. If
+/// they are not, the original has only used up something in the login session that both share, such
+/// as a completed form. A real second user would have a separate session, so there is no race to
+/// try.
 fn is_refused_by_rows(prober: &mut Prober<'_, '_>, spec: &RaceSpec, both: &Probed) -> bool {
     let original = &both.turns[0];
     let mut tables = both.initial.iter().zip(&original.tables);
@@ -111,8 +127,10 @@ fn is_refused_by_rows(prober: &mut Prober<'_, '_>, spec: &RaceSpec, both: &Probe
     probed.is_some_and(|probed| prober.is_refused(original, &probed.turns[0]))
 }
 
-/// Returns whether the two can change places. They cannot if a substitute is not valid, either for the
-/// database or for the program that reads it from the rival's row.
+/// Returns whether a request and its copy with other values behave the same if they run in the
+/// opposite order. They do not if a substituted value is invalid, either for the database or for
+/// the application when it reads the value back from the copy's row. `twice` is the run with an
+/// exact copy, and `both` is the run with the original first.
 fn is_like_original(
     prober: &mut Prober<'_, '_>,
     spec: &RaceSpec,
@@ -141,8 +159,8 @@ fn written_rows(changes: &[TableChange]) -> Vec<(&str, [usize; 3])> {
     Vec::from_iter(changes.iter().map(|rows| (&*rows.table, counts(rows))))
 }
 
-/// Returns the rows that the `second` request has updated or deleted after the `first` has written them,
-/// each in its last version.
+/// Returns the rows that the `second` request has updated or deleted after the `first` has written
+/// them, each in its last version.
 fn rows_of_both<'a>(
     first: &'a [TableChange],
     second: &'a [TableChange],
@@ -158,10 +176,12 @@ fn rows_of_both<'a>(
     changed.filter_map(move |(table, (old, new))| written.contains(&(table, old)).then_some(new))
 }
 
-/// Returns whether the only stale values of a race have come from the cache. Such a race says nothing about a rival.
+/// Returns whether all stale values of a race have come from the application's cache. Such a
+/// finding is unreliable if the second request is a copy with other values.
 ///
-/// The application computes its cache keys from the original values, so a request and its rival use the same keys.
-/// For example, they share one limit on the mails to an address, although in production each would have its own.
+/// The values are replaced only on their way to the database, so the application computes the same
+/// cache keys for both requests. For example, they share one limit on the emails to an address,
+/// although in production each address would have its own.
 pub(super) fn rests_on_cache(blame: &[Blame]) -> bool {
     !blame.is_empty() && !blame.iter().any(has_check)
 }

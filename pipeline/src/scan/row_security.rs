@@ -1,12 +1,12 @@
 //! Makes the row-level security policies of the tests' PostgreSQL database apply to the races.
 //!
-//! The requests of a race connect as the owner of the tables, whichever role the tests use. A dump of
-//! the schema has the policies, but not the roles that they name.
+//! The requests of a race connect as the owner of the tables, whichever role the tests use. A dump
+//! of the schema has the policies, but not the roles that they name.
 
 use super::state::Source;
 
-/// Lists each table whose policies apply to the tests or to its owner, and whether they apply to the
-/// tests.
+/// Lists each table whose policies apply to the tests or to its owner, and whether they apply to
+/// the tests.
 const TABLES: &str = "
 SELECT relnamespace::regnamespace::text || '.' || quote_ident(relname),
     pg_catalog.row_security_active(oid)::int::text
@@ -55,7 +55,8 @@ impl RowSecurity {
         filtered.map(|(name, _)| name.as_str())
     }
 
-    /// Adds to a dump of the schema the statements that subject the owner to the policies of the tests.
+    /// Adds to a dump of the schema the statements that subject the owner to the policies of the
+    /// tests.
     pub(super) fn apply_to(&self, dump: &str) -> String {
         let mut script = String::new();
         for (role, is_member) in &self.roles {

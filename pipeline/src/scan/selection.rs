@@ -1,4 +1,5 @@
-//! Chooses from the [notes](super::notes) the requests to race, their order, and the tests that run again.
+//! Chooses from the [notes](super::notes) the requests to race, their order, and the tests that run
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +11,20 @@ use super::notes::{Note, NoteId, Notes};
 use super::plan::{describe_race, is_left_out, owns};
 use super::shape::{Usage, Vocabulary};
 
-/// Selected requests that are alike, so that one of them is raced against itself.
+/// A group of selected requests that have the same route and similar statements. Normally only one
+/// of them is raced against itself.
 #[derive(Debug)]
 struct Group {
-    /// See [`Role::variant`].
+    /// Distinguishes this group from others with the same route and statements; see
+    /// [`Role::variant`].
     variant: String,
-    /// The members in the order of the suite, except that those which cannot be raced come last.
+    /// The requests of the group in the order of the suite, except that those which cannot be raced
+    /// come last.
     members: Vec<NoteId>,
 }
 
-/// The requests that a scan races. Other requests of their tests are only partners in pairs.
+/// The requests that a scan has selected for racing, in groups of similar ones. The other requests
+/// of their tests take part only in races against a selected request.
 #[derive(Debug)]
 pub(super) struct Selection<'a> {
     pub(super) notes: &'a Notes,
@@ -29,12 +34,14 @@ pub(super) struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    /// Selects the requests for which `choose` returns a [variant](Role::variant).
+    /// Selects the requests for which `choose` returns a string, and ranks them. Similar requests
+    /// form one group unless their strings differ (see [`Role::variant`]).
     ///
-    /// Most harmful races read a table and then write it, so such requests come first. They take turns by
-    /// table and kind of write, because ten routes that update one table often share one race. In the same
-    /// way, the changed functions take turns, so that a helper which every request runs does not use up the
-    /// time of the others.
+    /// Most harmful races read a table and then write it, so such requests come first. They are
+    /// ordered round-robin by table and kind of write, because ten routes that update one table
+    /// often share one race. In a pull request, they are likewise ordered round-robin by the
+    /// changed functions that they run, so that a helper which every request runs does not use up
+    /// the time for the other functions.
     pub(super) fn new(
         notes: &'a Notes,
         choose: impl Fn(NoteId, &Note) -> Option<String>,
@@ -54,7 +61,8 @@ impl<'a> Selection<'a> {
             groups.push(Group { variant, members });
         }
         let first = |group: &Group| notes.get(group.members[0]);
-        // Many direct calls only prepare a test, or are a part of some request.
+        // Direct calls come after HTTP requests, because many only prepare a test, or are a part of
+        // some request.
         groups.sort_by_key(|group| (first(group).is_call, group.members[0]));
         let groups = in_rounds(groups, |group| &first(group).analysis.checked_writes);
         let groups = in_rounds(groups, |group| &first(group).functions);
@@ -74,7 +82,8 @@ impl<'a> Selection<'a> {
         Selection::new(notes, |_, _| Some(String::new()))
     }
 
-    /// Returns the number of selected requests that are like an earlier one.
+    /// Returns the number of selected requests that need no race against themselves, because an
+    /// earlier request has the same route and similar statements.
     pub(super) fn alike(&self) -> usize {
         let others = self.groups.iter().flat_map(|group| &group.members[1..]);
         others
@@ -82,20 +91,23 @@ impl<'a> Selection<'a> {
             .count()
     }
 
-    /// Returns one test for each group that can be raced, the most useful first.
+    /// Returns, for each group of similar requests that can be raced, the test that sends its first
+    /// request. The most useful test comes first, and each is an index into `Notes::tests`.
     pub(super) fn first_tests(&self) -> Vec<usize> {
         self.tests_of(self.representatives())
     }
 
-    /// Returns the [first tests](Self::first_tests), followed by all others with a selected request. Those
-    /// add pairs, and rows or settings with which a request reaches a limit.
+    /// Returns the [first test of each group](Self::first_tests) of similar requests, followed by
+    /// all other tests that have a selected request. Those other tests add pairs of different
+    /// requests, and rows or settings with which a request reaches a limit such as a quota.
     pub(super) fn all_tests(&self) -> Vec<usize> {
         let first = self.representatives();
         self.tests_of(first.chain(self.ranks.keys().copied()))
     }
 
-    /// Returns the [first tests](Self::first_tests), followed by one for each other combination of settings
-    /// and tables with which a selected request runs. Often only one test turns on a limit, such as a quota.
+    /// Returns the [first test of each group](Self::first_tests) of similar requests, followed by
+    /// one test for each other combination of settings and tables with which a selected request
+    /// runs. Often only one test turns on a limit, such as a quota.
     pub(super) fn varied_tests(&self) -> Vec<usize> {
         let mut seen = BTreeSet::new();
         let first = self.representatives();
@@ -123,9 +135,12 @@ impl<'a> Selection<'a> {
             .collect()
     }
 
-    /// Gives each writing request of a test that has run again the role of its note. `at` is the position of
-    /// the test in the notes. `is_same_code` is whether the notes are of the version that has run.
-    /// Returns whether the test has repeated all its selected requests.
+    /// Matches each writing request of a test that has run again with the same request from the
+    /// first run, and sets its `role` accordingly. Returns whether the test has sent all of its
+    /// selected requests again.
+    ///
+    /// `at` is the index of the test in the notes. `is_same_code` is whether both runs used the
+    /// same version of the code, which is not so on the base commit of a pull request.
     pub(super) fn assign_roles(
         &self,
         at: usize,
@@ -147,7 +162,8 @@ impl<'a> Selection<'a> {
         let is_full_scan = options.since.is_none();
         for ((request, usage), position) in writers.into_iter().zip(&mut positions) {
             let note = position.map(|position| (at, position));
-            // A file that the first pass has left can make a request skip the very write that has a race.
+            // A request that now writes fewer tables does not count as repeated. For example, a
+            // file left by the first run can make it skip the very write that has a race.
             let writes_less = |id| {
                 !self
                     .notes
@@ -163,7 +179,9 @@ impl<'a> Selection<'a> {
                 continue;
             }
             let rank = note.and_then(|id| self.ranks.get(&id).copied());
-            // The races of two passes are matched by their routes, even if the base spells one differently.
+            // Races from different runs of the tests are matched by their routes. So the request
+            // gets the route from the notes, even if this version of the code spells it
+            // differently.
             let endpoint = position.and_then(|at| noted[at].split_once(' '));
             if let Some((_, route)) = endpoint.filter(|(method, _)| *method == request.method) {
                 route.clone_into(&mut request.route);
@@ -178,8 +196,9 @@ impl<'a> Selection<'a> {
         selected.all(|((_, position), _)| positions.contains(&Some(*position)))
     }
 
-    /// Returns a report for each group whose rank is not among those `reached`. `reason` says why a test has
-    /// not been recorded.
+    /// Returns a skipped race for each group of similar requests of which no request has been
+    /// recorded. `reached` has the ranks of the other groups. `reason` says why their tests were
+    /// not recorded, and is used unless the request has an obstacle of its own.
     pub(super) fn unreached(
         &self,
         reached: &BTreeSet<usize>,
@@ -204,8 +223,9 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Orders items so that their keys take turns: the first round has the first item of each key, the second
-/// round the second, and so on. Items without a key come last.
+/// Orders items round-robin by their keys: the first round has the first item of each key, the
+/// second round the second, and so on. An item with several keys is in the earliest of their
+/// rounds. Items without a key come last.
 fn in_rounds<'k, T, K: Ord + 'k>(items: Vec<T>, keys: impl Fn(&T) -> &'k BTreeSet<K>) -> Vec<T> {
     let mut turns: BTreeMap<&K, usize> = BTreeMap::new();
     let mut numbered = Vec::new();
@@ -222,11 +242,14 @@ fn in_rounds<'k, T, K: Ord + 'k>(items: Vec<T>, keys: impl Fn(&T) -> &'k BTreeSe
     numbered.into_iter().map(|(_, item)| item).collect()
 }
 
-/// Returns the position among the `noted` endpoints for each one that a test has `sent` when it ran again.
+/// Matches the requests of two runs of one test by their endpoints (method and route). For each
+/// request that the test has `sent` in the later run, returns its position among those `noted` in
+/// the first run, if it has one.
 ///
-/// The second request to an endpoint corresponds to the second note of that endpoint. An endpoint can also
-/// differ from run to run, as when a generated name is taken for a part of the route. It then corresponds to
-/// the note at its own position.
+/// The second request to an endpoint corresponds to the second noted request to that endpoint. An
+/// endpoint can also differ from run to run, as when a generated name is mistaken for a fixed part
+/// of the route. If both runs have equally many requests, it then corresponds to the noted request
+/// at the same position.
 fn align(noted: &[String], sent: &[String]) -> Vec<Option<usize>> {
     let position = |(at, endpoint): (usize, &String)| {
         let earlier = sent[..at].iter().filter(|other| *other == endpoint).count();

@@ -1,7 +1,9 @@
-//! Tells from the statements of a request what it reads and writes, and whether it is like another.
+//! Determines from the statements of a request what it reads and writes, and whether it is similar
+//! to another request.
 //!
-//! The statements are in the dialect of the tests and have the placeholders of a driver, so they are
-//! not parsed. Their names are looked up in the catalog. The result only selects what is raced.
+//! The statements are in the dialect of the tests and have the placeholders of a driver, so they
+//! are only tokenized and not parsed. Their names are looked up in the catalog. The result is
+//! approximate, and only selects what is raced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +13,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Dialect;
 
-/// The names in a database, in lowercase.
+/// The names of the tables, columns and routines in a database, in lowercase.
 #[derive(Debug)]
 pub(super) struct Vocabulary {
     /// The kind of the tests' database.
     pub(super) dialect: Dialect,
-    /// Each table, with those of its columns that are compared.
+    /// Each table, with those of its columns that the scan does not ignore when it compares
+    /// results.
     tables: BTreeMap<String, BTreeSet<String>>,
     columns: BTreeSet<String>,
     /// Each table, with its columns that hold a date and a time.
@@ -56,12 +59,14 @@ impl Vocabulary {
         for sql in statements(script, dialect) {
             let subjects = BTreeSet::from_iter(names(head(sql, dialect), dialect));
             let mut tables = Vec::from_iter(self.tables.keys().filter(|t| subjects.contains(*t)));
-            // A routine may be the body of any table's trigger.
+            // The definition of a routine counts for all tables, because it may be the body of any
+            // table's trigger.
             if tables.is_empty() && !subjects.is_disjoint(&self.routines) {
                 tables.extend(self.tables.keys());
             }
             for table in tables {
-                // A sum does not depend on the order in which an ORM creates the indexes.
+                // The hashes are added, so that the result does not depend on the order in which an
+                // ORM creates the indexes.
                 let sum = self.definitions.entry(table.clone()).or_default();
                 *sum = sum.wrapping_add(xxh3_64(sql.trim().as_bytes()));
             }
@@ -73,7 +78,8 @@ impl Vocabulary {
         self.tables.contains_key(table)
     }
 
-    /// Returns whether races compare no column of a table, as with that of the sessions.
+    /// Returns whether the scan ignores all columns of a table when it compares results, as it does
+    /// for the table of login sessions.
     pub(super) fn ignores_table(&self, table: &str) -> bool {
         self.tables.get(table).is_some_and(BTreeSet::is_empty)
     }
@@ -130,8 +136,8 @@ pub(super) fn statements(script: &str, dialect: Dialect) -> Vec<&str> {
     ranges.map(|range| &script[range]).collect()
 }
 
-/// Returns a statement up to its first parenthesis. That names the table of a `CREATE TABLE` or an
-/// `INSERT`, whose rows would take long to read.
+/// Returns a statement up to its first parenthesis. That part names the table of a `CREATE TABLE`
+/// or an `INSERT`, so callers can avoid tokenizing the rest, which may have many rows.
 pub(super) fn head(sql: &str, dialect: Dialect) -> &str {
     let mut at = 0;
     while let Some(next) = sql[at..].chars().next().filter(|next| *next != '(') {
@@ -140,14 +146,16 @@ pub(super) fn head(sql: &str, dialect: Dialect) -> &str {
     &sql[..at]
 }
 
-/// The verbs, tables and columns of a statement, and the expressions of an `UPDATE`. It has no constants and
-/// no lengths of lists.
+/// A summary of a statement by which similar statements are recognized: its commands, tables and
+/// columns, and the expressions of an `UPDATE`. It omits constants and the lengths of lists, so
+/// statements that differ only in those have the same shape.
 pub(super) type Shape = BTreeSet<String>;
 
 /// The element of a [`Shape`] that stands for a clause such as `FOR UPDATE`.
 const LOCKING: &str = "for update";
 
-/// Returns the tables and columns that each statement names, without regard to order and repetition.
+/// Returns the tables and columns that each statement names, without regard to order and
+/// repetition.
 pub(super) fn outline<'a>(
     statements: impl IntoIterator<Item = &'a str>,
     known: &Vocabulary,
@@ -157,7 +165,8 @@ pub(super) fn outline<'a>(
     statements.into_iter().map(shape).collect()
 }
 
-/// Returns each compared table that some statements read and later write, with the verb of that write.
+/// Returns each table that `statements` first read and later write, with the command of that write.
+/// Ignored tables are omitted.
 pub(super) fn checked_writes(
     statements: &[String],
     known: &Vocabulary,
@@ -182,10 +191,12 @@ pub(super) fn checked_writes(
     checked
 }
 
-/// Returns what matters for a race in the statements of a request: their order, their transactions and locks,
-/// their conditions, and what they write. Values, the lengths of lists and the returned columns are left out.
+/// Returns what matters for a race in the statements of a request: their order, their transactions
+/// and locks, their conditions, and what they write. Values, the lengths of lists and the returned
+/// columns are left out.
 ///
-/// The result consists of the pairs of neighboring statements, so that the length of a loop does not count.
+/// The result consists of the pairs of neighboring statements, so that the length of a loop does
+/// not count.
 pub(super) fn skeleton(statements: &[String], known: &Vocabulary) -> BTreeSet<[String; 2]> {
     let all = statements
         .iter()
@@ -199,7 +210,8 @@ pub(super) fn skeleton(statements: &[String], known: &Vocabulary) -> BTreeSet<[S
     pairs
 }
 
-/// Returns the part of one statement that belongs to a [`skeleton`].
+/// Reduces a statement to the keywords, names and operators that matter for a race. Values,
+/// generated aliases and the returned columns are dropped. A [`skeleton`] consists of such texts.
 fn essence(statement: &Statement<'_>, known: &Vocabulary) -> String {
     let is_after = |at: usize, symbols: &str| {
         let mut before = symbols.chars().rev().zip(1..);
@@ -239,17 +251,22 @@ fn essence(statement: &Statement<'_>, known: &Vocabulary) -> String {
 /// The reads and writes of a request in its test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
-    /// The shapes of the statements that write.
+    /// A summary of each statement that writes, with its commands, tables and columns but without
+    /// its values.
     pub(super) writes: BTreeSet<Shape>,
-    /// The tables that the request has written, apart from ignored ones. A routine may write any.
+    /// The tables that the request has written, apart from ignored ones. If it calls a stored
+    /// routine, all tables count as written.
     pub(super) written: BTreeSet<String>,
-    /// The tables in `written` that a statement has named as its target, each with the command of that write.
+    /// The tables in `written` that a statement has named as its target, each with the command of
+    /// that write.
     pub(super) targets: BTreeSet<(Verb, String)>,
-    /// The shapes of the queries that read a table in `written`, or that lock rows of any table.
+    /// A summary (tables and columns, without values) of each query that reads a table in
+    /// `written`, or that locks rows of any table.
     pub(super) checks: BTreeSet<Shape>,
     /// The tables that the request has read or written.
     pub(super) touched: BTreeSet<String>,
-    /// The tables in which the request looks for rows, to read or to change them. A plain `INSERT` does not.
+    /// The tables in which the request looks for existing rows, to read or to change them. A plain
+    /// `INSERT` does not look for rows, so it adds no table here.
     searched: BTreeSet<String>,
     /// The request's writes to the tables in `written`.
     changes: BTreeSet<TableWrite>,
@@ -263,7 +280,8 @@ struct TableWrite {
     timestamps: Option<BTreeSet<String>>,
 }
 
-/// Returns those of the `compared` columns that the `SET` clause names, if the write is an `UPDATE`.
+/// Returns those of the `compared` columns that the `SET` clause names, if the write is an
+/// `UPDATE`.
 fn updated_columns(
     statement: &Statement<'_>,
     write: &Write,
@@ -278,16 +296,16 @@ fn updated_columns(
     (write.verb == Verb::Update).then(|| names.filter(|name| compared.contains(name)).collect())
 }
 
-/// Returns whether a statement adds rows without looking at any: it is an `INSERT` that has neither a
-/// query nor a rule for duplicate keys.
+/// Returns whether a statement adds rows without looking at any: it is an `INSERT` that has neither
+/// a query nor a rule for duplicate keys.
 fn is_plain_insert(statement: &Statement<'_>) -> bool {
     const SEARCHES: [&str; 4] = ["select", "table", "conflict", "duplicate"];
     statement.is_phrase(0, &["insert", "into"])
         && !(0..statement.tokens().len()).any(|at| statement.is(at, &SEARCHES))
 }
 
-/// Returns whether a query reads from something other than a known table or PostgreSQL's catalog, such as
-/// a view. `SELECT 1` reads from nothing.
+/// Returns whether a query reads from something other than a known table or PostgreSQL's catalog,
+/// such as a view. `SELECT 1` reads from nothing.
 fn reads_unknown_source(statement: &Statement<'_>, known: &Vocabulary) -> bool {
     let starts = (0..statement.tokens().len()).filter(|&at| statement.is(at, &["from", "join"]));
     let sources = starts.filter_map(|at| statement.table_at(at + 1));
@@ -336,7 +354,8 @@ impl Usage {
             }
             let is_known = |name: &&String| is_table(name) || known.columns.contains(*name);
             if shape.is_empty() {
-                // The rows that it finds matter, and not the columns that it returns.
+                // Only the part from `FROM` on counts, because it matters which rows the query
+                // finds, and not which columns it returns.
                 let search = names().skip_while(|name| *name != "from");
                 let mut query = Shape::from_iter(search.filter(is_known).cloned());
                 query.extend(statement.locking_clause().map(|_| LOCKING.to_owned()));
@@ -344,7 +363,8 @@ impl Usage {
                 continue;
             }
             shape.extend(names().filter(is_known).cloned());
-            // `SET n = n + 1` and `SET n = 2` have the same names, but only the second can lose an update.
+            // `SET n = n + 1` and `SET n = 2` have the same names, but only the second can lose an
+            // update.
             if statement.verb() == Verb::Update {
                 shape.insert(essence(&statement, known));
             }
@@ -371,7 +391,9 @@ impl Usage {
         usage
     }
 
-    /// Adds a write to a table, unless the write is an `UPDATE` without any [`updated_columns`].
+    /// Records a write to a table. For an `UPDATE`, `updated` has the columns that it sets, apart
+    /// from ignored ones (see [`updated_columns`]). If that set is empty, as when only `last_login`
+    /// is set, the write is not recorded.
     fn add_target(
         &mut self,
         verb: Verb,
@@ -402,8 +424,9 @@ impl Usage {
 
     /// Returns the written tables that count in a race with the other request.
     ///
-    /// If requests to different routes both make an `UPDATE` that only sets the same timestamps, that write
-    /// does not count. A middleware that records a user's last visit would otherwise pair all routes.
+    /// If requests to different routes both make an `UPDATE` that only sets the same timestamps,
+    /// that write does not count. A middleware that records a user's last visit would otherwise
+    /// pair all routes.
     pub(super) fn written_beside(&self, other: &Usage, is_same_route: bool) -> BTreeSet<String> {
         let counts = |write: &&TableWrite| {
             is_same_route || write.timestamps.is_none() || !other.changes.contains(*write)
@@ -412,8 +435,9 @@ impl Usage {
         writes.map(|write| write.table.clone()).collect()
     }
 
-    /// Returns the tables in which this request [may write](Self::written_beside) rows that the other request
-    /// reads or writes. The values in the statements are unknown, so any search of a table may find any row.
+    /// Returns the tables in which this request [may write](Self::written_beside) rows that the
+    /// other request reads or writes. The values in the statements are unknown, so any search of a
+    /// table may find any row.
     ///
     /// Two requests that only insert into a table, such as a log, share none of its rows.
     pub(super) fn affected_tables(&self, other: &Usage, is_same_route: bool) -> BTreeSet<String> {
@@ -425,7 +449,8 @@ impl Usage {
         tables
     }
 
-    /// Returns whether there are any [affected tables](Self::affected_tables).
+    /// Returns whether this request may write rows that the other request reads or writes; see
+    /// [`affected_tables`](Self::affected_tables).
     pub(super) fn affects(&self, other: &Usage, is_same_route: bool) -> bool {
         !self.affected_tables(other, is_same_route).is_empty()
     }

@@ -1,4 +1,5 @@
-//! Describes a race that is ready to run, and turns it into a case for a backend.
+//! Describes a race that is ready to run, and turns it into the input (a *case*) for a search on a
+//! real server or on the simulator.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,8 +23,10 @@ use super::warm::WarmForks;
 use crate::run::{Case, Failure, Scenario, Setup, Source, Supervision};
 use crate::supervise;
 
-/// A rival stands for another person, who may log in too, which the pytest plugin reports as this event.
-/// A body that shows the row of a rival, as a list of members does, differs from every serial one.
+/// The differences that are not reported in a race against a copy of the request with other values,
+/// which simulates a second user. That user may log in too, which the pytest plugin reports as the
+/// event `user logged in`. Also, a response body that shows the copy's row, as a list of members
+/// does, differs from those of all serial runs merely because of the replaced values.
 const RIVAL_EXEMPTIONS: [Exemption<'_>; 2] =
     [Exemption::Event("user logged in"), Exemption::BodiesAlone];
 
@@ -31,29 +34,37 @@ const RIVAL_EXEMPTIONS: [Exemption<'_>; 2] =
 #[derive(Clone, Debug)]
 pub(crate) struct RaceSpec {
     pub(crate) race: Race,
-    /// One request, which is sent twice, or two in the order of their test. Each has a `replay`.
+    /// One request, which is sent twice, or two requests in the order of their test. The `replay`
+    /// of each is `Ok`.
     pub(crate) requests: Vec<Arc<Captured>>,
     /// The initial database.
     pub(crate) state: Arc<State>,
-    /// The start of a serial order from `state`, as the test has run it. If a request now behaves
-    /// differently, the race is skipped.
+    /// How the requests behaved in their tests, such as their statuses and writes. When they run
+    /// one after another from `state`, they must behave the same, or else the race is skipped.
     pub(crate) known_turns: Vec<KnownTurn>,
-    /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
+    /// Whether the race is speculative, because the two requests may be unable to start from the
+    /// same rows. If such a race has to be skipped, it gets only a remark in the report, and does
+    /// not count as skipped.
     pub(crate) is_tentative: bool,
-    /// The values that the database sees in place of those of one request. That is the second request if it is a
-    /// [rival](super::rival), and the first of a pair if its test has [generated](super::generated) other values.
+    /// The values that the proxy replaces between one request and the database. If the second
+    /// request is a [copy with other values](super::rival), they apply to that copy. If the
+    /// requests come from two tests with different [generated values](super::generated), they apply
+    /// to the first request. Otherwise there are none.
     pub(crate) swap: Swap,
 }
 
-/// A request that is to be probed.
+/// A request for which the scan will look for further races, at a limit such as a quota or against
+/// a copy with other values. That search is called a *probe*.
 #[derive(Clone, Debug)]
 pub(crate) struct ProbeSpec {
-    /// Its race against a copy of itself.
+    /// The race of the request against a copy of itself, from which the further races are derived.
     pub(crate) spec: RaceSpec,
-    /// Whether that race is planned. It is not if an earlier request is like this one.
+    /// Whether the race in `spec` is planned too. It is not if a similar request has been raced
+    /// earlier.
     pub(crate) is_raced: bool,
-    /// The values that it and the earlier requests of its test have carried. A form of several pages keeps
-    /// those in a session until its last request.
+    /// The values that this request and the earlier requests of its test have sent, which are the
+    /// candidates for replacement. Earlier requests count because a form of several pages keeps its
+    /// values in a session, and stores them only in its last request.
     pub(crate) values: Vec<String>,
 }
 
@@ -67,7 +78,8 @@ impl RaceSpec {
         self.is_pair() && !self.swap.is_empty()
     }
 
-    /// Returns the swap of each of the two processes.
+    /// Returns, for each of the race's two processes, the values that the proxy replaces on their
+    /// way to and from the database. At most one process has any.
     fn swaps(&self) -> [Swap; 2] {
         if self.is_pair() {
             [self.swap.clone(), Swap::default()]
@@ -81,7 +93,8 @@ impl RaceSpec {
         [0, self.requests.len() - 1].map(|at| &*self.requests[at])
     }
 
-    /// Returns the recording of each process's request, if the application's server is a command.
+    /// Returns the recorded HTTP request of each of the race's two processes, if a server command
+    /// (`--server`) handles them. Returns `None` if paused copies of a test process do.
     fn recordings(&self) -> Option<Vec<&RacedRequest>> {
         let requests = self.both_requests();
         let recordings = requests.map(|request| match &request.replay.as_ref().ok()?.handler {
@@ -91,7 +104,8 @@ impl RaceSpec {
         recordings.into_iter().collect()
     }
 
-    /// Returns whether paused forks of a test handle the requests, instead of a command.
+    /// Returns whether paused copies of a test process handle the requests, as with pytest, and not
+    /// a server that `--server` starts.
     pub(super) fn holds_process(&self) -> bool {
         self.recordings().is_none()
     }
@@ -107,7 +121,8 @@ impl RaceSpec {
         RaceReport::skipped(self.race.clone(), reason)
     }
 
-    /// Returns the case of a race, without its setup.
+    /// Returns the input for the search of this race: its two processes, its database version and
+    /// its checks. The initial tables and rows are not included.
     pub(super) fn case(
         &self,
         options: &ScanOptions,
@@ -122,17 +137,21 @@ impl RaceSpec {
         case.ignore = options.all_ignored();
         let [first, last] = self.both_requests();
         let is_pair = self.is_pair();
-        // A rival shares the group of its original, so the search omits the mirror image of each order.
+        // A copy of a request, even one with other values, is in the same process group as the
+        // original. The search then treats them as interchangeable, and skips the orders that only
+        // exchange their roles.
         let may_differ = is_pair || self.race.basis.has_rival();
         let [first_swap, _] = self.swaps();
         let first_path = first_swap.apply(&first.path);
         for (captured, number) in [first, last].into_iter().zip(1_usize..) {
             let (launch, mut request) = handler(captured, forks)?;
-            // A report shows the values that are in the rows.
+            // A report must show the path with the generated values that are in the rows, and not
+            // with those of the request's own test.
             if number == 1 {
                 request.title = first_swap.apply(&request.title).into();
             }
-            // Requests with the same title count as identical.
+            // Requests with the same title count as identical when results are compared, so
+            // different requests to one path get a number.
             if may_differ && (&first.method, &first_path) == (&last.method, &last.path) {
                 request.title = format!("{} #{number}", request.title).into();
             }
@@ -174,7 +193,8 @@ impl RaceSpec {
         }
     }
 
-    /// Returns the values that its requests carry, as the database sees them.
+    /// Returns the paths, queries and bodies of the race's requests as one text, with any replaced
+    /// values as the database sees them.
     pub(super) fn input(&self) -> String {
         let recorded = self.requests.iter().zip(self.swaps());
         let recorded = recorded.map(|(request, swap)| swap.apply(&request.input));
@@ -215,7 +235,8 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
         .replay
         .as_ref()
         .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
-    // A fork holds the recorded request in its memory. This one only tells it to start.
+    // A paused test process has the recorded request in its memory. This dummy request only tells
+    // it to start.
     let mut request = Request {
         title: format!("{} {}", captured.method, captured.path).into(),
         method: "GET".to_owned(),
@@ -241,9 +262,12 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
     Ok((launch, request))
 }
 
-/// Returns a script that creates the tables and their rows. The simulated PostgreSQL cannot turn off
-/// foreign keys, so those that are added to a table follow the rows, as do the triggers. The others
-/// refer to tables that were created earlier, which are filled earlier too.
+/// Returns a script that creates the tables and their rows on the simulator.
+///
+/// The simulated PostgreSQL cannot turn off foreign keys. So triggers, and foreign keys that
+/// `ALTER TABLE` adds, are created after the rows have been inserted. A foreign key within
+/// `CREATE TABLE` refers to a table that was created earlier, so the tables are filled in the order
+/// of their creation.
 pub(super) fn script_for_simulator(state: &State) -> String {
     let State {
         database, schema, ..

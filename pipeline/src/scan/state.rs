@@ -16,7 +16,8 @@ use super::time_shift::TimeShift;
 use super::{ScanOptions, extensions, lock};
 use crate::Dialect;
 
-/// The number of versions of a large table that are kept, so that a rollback returns to a known one.
+/// The number of versions of each large table's rows that are cached. When a test rolls back its
+/// changes, the table returns to an earlier version, which then need not be read again.
 const VERSIONS_KEPT: usize = 3;
 
 /// The contents of a database.
@@ -24,17 +25,21 @@ const VERSIONS_KEPT: usize = 3;
 pub(crate) struct State {
     /// The dialect of the scripts, which is never SQLite.
     pub(crate) database: Dialect,
-    /// The script that creates the empty tables. Equal schemas share it.
+    /// The script that creates the empty tables. States with equal schemas share one allocation.
     pub(crate) schema: Arc<str>,
-    /// The script that fills the small ones, and sets the sequences. It must run with foreign keys and
-    /// triggers turned off.
+    /// The script that fills all tables except those in `large`, and sets the sequences. It must
+    /// run with foreign keys and triggers turned off.
     pub(crate) rows: String,
-    /// The other tables, which states share while their rows are the same.
+    /// The rows of the tables that are too large to be read before every request. Several states
+    /// share an entry as long as its table has not changed.
     pub(super) large: Vec<Arc<LargeTable>>,
     pub(super) read_at: SystemTime,
-    /// How far the times in `rows` have been moved, and those in `large` have yet to be.
+    /// How far the recorded timestamps are moved forward, so that the rows are as old in a race as
+    /// in their test. This has already been applied to `rows`, and is applied to `large` when those
+    /// tables are loaded.
     pub(super) shift: TimeShift,
-    /// A hash of the schema and the rows. It omits the sequences, which a rollback does not restore.
+    /// A hash of the schema and the rows. It omits the sequences, which a rollback does not
+    /// restore.
     pub(super) fingerprint: u64,
     pub(super) vocabulary: Arc<Vocabulary>,
 }
@@ -52,12 +57,14 @@ impl State {
             || self.large.iter().any(|table| table.script.contains(text))
     }
 
-    /// Returns whether the scripts are translations, of which the server may refuse parts.
+    /// Returns whether the tests use SQLite, so that the scripts were translated for another
+    /// database. The server may reject parts of such scripts.
     pub(super) fn is_translated(&self) -> bool {
         self.vocabulary.dialect == Dialect::Sqlite
     }
 
-    /// Returns the state after a script, which runs like that of the rows.
+    /// Returns this state with further changes to its rows. `script` runs after the script in
+    /// `rows`, likewise with foreign keys and triggers turned off.
     pub(super) fn with_changes(&self, script: &str) -> State {
         State {
             rows: format!("{}\n{script}", self.rows),
@@ -66,7 +73,8 @@ impl State {
         }
     }
 
-    /// Returns the tables that `rows` leaves empty.
+    /// Returns the large tables, which the script in `rows` leaves empty. A race loads each only if
+    /// a statement can read it.
     pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
         let lazy = |large: &Arc<LargeTable>| {
             let script = Arc::clone(&large.script);
@@ -87,7 +95,8 @@ impl State {
 #[derive(Debug)]
 pub(super) struct LargeTable {
     table: CatalogTable,
-    /// A hash of the version that the database has reported.
+    /// A hash of the version marker that the database has reported for this table. While it stays
+    /// the same, the rows need not be read again.
     version: u64,
     script: Arc<str>,
     /// A hash of the script.
@@ -103,7 +112,7 @@ impl LargeTable {
 /// The tables of an application's models, in the dialect of the races.
 #[derive(Debug, serde::Deserialize)]
 pub(crate) struct Models {
-    /// The script that creates them.
+    /// The script that creates the tables.
     script: String,
     conversions: Vec<Conversion>,
 }
@@ -127,7 +136,8 @@ pub(crate) trait Source {
         Catalog::read(dialect, &mut |sql| self.query(sql))
     }
 
-    /// Fails if the schema cannot be dumped now, although it may be later.
+    /// Fails if the schema cannot be dumped at the moment, because an open transaction of a test
+    /// has locked a table. Unlike an error of the dump itself, this error is not cached.
     fn check_unlocked(&mut self) -> Result<(), String> {
         Ok(())
     }
@@ -141,7 +151,8 @@ pub(crate) trait Source {
     }
 }
 
-/// The scripts that a recorder adds to a database, such as a table that stands for a cache.
+/// SQL that the test plugin adds to the schema (`setup`) and to the rows of a recorded database,
+/// such as a table in which it stores the application's in-memory cache.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 pub(crate) struct Additions {
@@ -160,13 +171,15 @@ struct Schema {
     vocabulary: Arc<Vocabulary>,
 }
 
-/// A catalog, the setup that was added to it, and its schema or the reason that it has none.
+/// An entry in the cache of schemas. The key is a catalog together with the SQL that the test
+/// plugin has added to it. The value is the schema, or the reason why it cannot be read.
 type Known = (Catalog, Option<String>, Result<Arc<Schema>, String>);
 
-/// Reads states, and each schema only once.
+/// Reads the contents of the tests' database before each request. It caches schemas and large
+/// tables, so that each is read only once.
 #[derive(Debug, Default)]
 pub(crate) struct States {
-    /// The database that the user has named.
+    /// The kind of database for the races, if the user has named one with `--on`.
     pub(super) target: Option<Dialect>,
     ignore: Vec<String>,
     known: Mutex<Vec<Known>>,
@@ -187,7 +200,8 @@ impl States {
         }
     }
 
-    /// Returns the names in the database whose schema has been read last.
+    /// Returns the table and column names of the most recently read schema. The result is empty if
+    /// none has been read.
     pub(super) fn vocabulary(&self) -> Arc<Vocabulary> {
         let latest = lock(&self.latest).clone();
         latest.unwrap_or_else(|| Arc::new(Vocabulary::of_tables(&[], &[])))
@@ -240,7 +254,8 @@ impl States {
         }))
     }
 
-    /// Reads only the schema, for [`vocabulary`](Self::vocabulary). It fails as [`read`](Self::read) does.
+    /// Reads only the schema, for [`vocabulary`](Self::vocabulary). It fails as
+    /// [`read`](Self::read) does.
     pub(super) fn read_vocabulary(
         &self,
         dialect: Dialect,
@@ -270,7 +285,8 @@ impl States {
         Ok((catalog, database, schema))
     }
 
-    /// Returns a version of a large table, and calls `script` for its rows unless they are known.
+    /// Returns the rows of a large table from the cache, if it has an entry with this `version`
+    /// marker. Otherwise it calls `script` to read them, and caches the result.
     fn large_table(
         &self,
         table: &CatalogTable,
@@ -311,7 +327,7 @@ impl States {
         let is_named = |entry: &str| {
             let mut tables = known.iter().flat_map(|(catalog, ..)| catalog.tables());
             tables.any(|table| match table.compared_columns(&[]) {
-                // It is ignored anyway.
+                // The whole table is ignored by default, so only its name can be matched.
                 all if all.is_empty() => entry
                     .split('.')
                     .any(|part| part.eq_ignore_ascii_case(table.name())),
@@ -331,7 +347,8 @@ impl States {
         unknown.cloned().collect()
     }
 
-    /// Returns a note for the report if the states may lack rows that a policy hides from the tests.
+    /// Returns a note for the report if the states may lack rows that a policy hides from the
+    /// tests.
     pub(super) fn note_on_hidden_rows(&self) -> Option<String> {
         let tables = Vec::from_iter(lock(&self.filtered).iter().cloned());
         (!tables.is_empty()).then(|| {
@@ -363,7 +380,7 @@ impl States {
         lock(&self.filtered).extend(filtered);
         let schema = read_schema(catalog, target, source, &security).map(|models| {
             let script = models.script;
-            // A dump ends with an empty search path.
+            // The added SQL comes first, because a dump leaves `search_path` empty.
             let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
             let whole = added.collect::<String>() + &script;
             Arc::new(Schema {

@@ -9,11 +9,13 @@ use super::diff::{BaseCopy, Entered};
 use super::state::States;
 use crate::run::Failure;
 
-/// The code that a pass runs: the working directory, or the base of a change.
+/// The version of the code on which the tests run: the working directory, or the base commit of a
+/// pull request.
 #[derive(Clone, Copy)]
 pub(super) struct Version<'a> {
     pub(super) base: Option<&'a BaseCopy<'a>>,
-    /// Reads its databases. Each version has its own, because tables with equal columns can differ in a
+    /// Reads the databases of this version. Each version needs its own reader, because a reader
+    /// caches schemas by their tables and columns, and two versions may differ only in a
     /// constraint.
     pub(super) states: &'a States,
 }
@@ -23,15 +25,16 @@ pub(super) struct Pass<'a> {
     pub(super) version: Version<'a>,
     /// The names of the tests to run, in order. `None` stands for all tests in their usual order.
     pub(super) tests: Option<Vec<&'a str>>,
-    /// Those of them whose requests are recorded with their rows, so that they can be raced. With `None`,
-    /// all requests are only noted.
+    /// The tests whose requests are recorded with their rows, so that they can be raced. With
+    /// `None`, no rows are read, and only the statements of all requests are noted.
     pub(super) recorded: Option<BTreeSet<&'a str>>,
     /// Why the tests run, as words that complete "in order to" in the line of progress.
     pub(super) aim: &'static str,
 }
 
 impl Pass<'_> {
-    /// Describes the pass for the user, unless it is the first, whose output they see.
+    /// Returns the line of progress that tells the user which tests run and why. Returns `None` for
+    /// the first run, which the user has started.
     pub(super) fn purpose(&self) -> Option<String> {
         let tests = match (&self.tests, self.version.base) {
             (Some(tests), _) => pluralize(tests.len() as u64, "test"),
@@ -48,11 +51,11 @@ impl Pass<'_> {
     }
 }
 
-/// Gets each test that a pass has noted or recorded, and returns whether the pass is to go on. The test
-/// waits for that.
+/// A callback that gets each test with its requests, and returns whether further tests are to run.
+/// The test's teardown waits until the callback returns.
 pub(super) type Receiver<'a> = dyn Fn(Test) -> bool + Sync + 'a;
 
-/// What a recorder has to say after a pass.
+/// The problems and notes that a run of the tests contributes to the report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Remarks {
     /// Why requests may be missing, possibly followed by lines of output.
@@ -70,35 +73,43 @@ pub(super) fn with_output(message: &str, output: &str) -> String {
     message.to_owned() + &String::from_iter(tail)
 }
 
-/// The changes of the application since the base, as far as a recorder can follow them.
+/// What a pull request has changed in the application, as far as the test plugin can attribute the
+/// changes to functions.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Edits {
-    /// The functions that are new, changed or removed. The recorder reports which of them each request runs.
+    /// The functions that are new, changed or removed. The recorder reports which of them each
+    /// request runs.
     pub(super) functions: BTreeSet<String>,
     /// Whether anything else has changed, such as a model, a migration or a setting.
     pub(super) has_others: bool,
 }
 
-/// A test suite together with its recorder.
+/// A test suite together with the mechanism that records its requests, which is either a plugin of
+/// the test runner or an HTTP proxy.
 pub(super) trait Suite {
-    /// Returns whether the suite consists of tests that can run one by one, and that have the same names in
-    /// both versions. A recorded request of such a test holds a paused process.
+    /// Returns whether the suite consists of named tests that can be run individually, as with
+    /// pytest. Their names are the same in a pull request and on its base commit. Each recorded
+    /// request of such a test keeps a paused process alive.
     ///
-    /// Otherwise it is a command that runs as a whole. Its traffic is recorded once for each version, and
-    /// later passes cost nothing.
+    /// Otherwise the suite is a command that can only run as a whole. Its traffic is recorded once
+    /// for each version of the code, and later runs are served from that recording.
     fn has_named_tests(&self) -> bool;
 
-    /// Changes to the directory of a version for its passes and races, until the result is dropped.
+    /// Changes the working directory to that of a version of the code, until the result is dropped.
+    /// The tests and races of that version must run in it.
     fn enter(&self, version: Version<'_>) -> Result<Option<Entered>, Failure> {
         version.base.map(BaseCopy::enter).transpose()
     }
 
-    /// Runs a pass. The first one notes all tests of the working directory.
+    /// Runs the tests that `pass` names, and calls `receive` for each. The first call runs all
+    /// tests of the working directory, and only notes their statements.
     ///
     /// # Errors
-    /// Fails if the scan cannot continue. Tests that do not start are reported in [`Remarks::problem`] instead.
+    /// Fails if the scan cannot continue. Tests that do not start are reported in
+    /// [`Remarks::problem`] instead.
     fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure>;
 
-    /// Returns what has changed since the base. It is called after the first pass.
+    /// Returns what a pull request has changed in the application. It must be called after the
+    /// first run of the tests.
     fn edits(&self) -> Edits;
 }

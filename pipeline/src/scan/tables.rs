@@ -1,7 +1,8 @@
-//! Remembers the rows that the tests have put into each table, so that no fix forbids them.
+//! Remembers the rows that the tests have put into each table, so that the scan does not propose a
+//! unique index that those rows would violate.
 //!
-//! A race shows that a unique index suits two requests. Whether it suits the application is known only
-//! after the last test.
+//! Repeating a race with the index shows only that it works for two requests. Whether it suits the
+//! whole application is known only after the last test.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +16,12 @@ use super::shape::{head, statements};
 use crate::Dialect;
 use crate::fixes::{may_violate, searched_columns};
 
-/// The size of all the scripts that are kept, in bytes.
+/// The maximum total size of the recorded rows that are kept, in bytes of SQL.
 const BYTES_MAX: usize = 128 << 20;
 
-/// The recorded rows and lookups of the tables, each by its folded name without a schema.
+/// The rows that each table has had in the tests, and the columns by which requests have searched
+/// it before inserting. They show whether a proposed unique index could break the application.
+/// Tables are keyed by their case-folded names without a schema.
 #[derive(Debug, Default)]
 pub(super) struct TableLog {
     tables: BTreeMap<String, Contents>,
@@ -29,11 +32,13 @@ pub(super) struct TableLog {
 
 #[derive(Debug, Default)]
 struct Contents {
-    /// The scripts that insert the rows that it has had, by their hashes.
+    /// Each distinct set of rows that the table has had, as a script of `INSERT` statements, keyed
+    /// by the hash of that script.
     versions: BTreeMap<u64, (Dialect, String)>,
-    /// Whether a version is missing.
+    /// Whether a set of rows was not stored in `versions`, because the limit on memory was reached.
     is_incomplete: bool,
-    /// For each request that has inserted a row, the columns of each lookup in the table before that.
+    /// One element for each insert of a request into this table. It lists that request's searches
+    /// of the table up to the insert, each as the set of columns that it searched by.
     lookups: BTreeSet<BTreeSet<BTreeSet<String>>>,
 }
 
@@ -63,7 +68,9 @@ impl TableLog {
         }
     }
 
-    /// Adds the statements of a request. Not every recorder sees the rows after the last one of a test.
+    /// Records by which columns a request has searched each table before inserting into it. An
+    /// insert without such a search could create a duplicate. The recorded rows alone may not show
+    /// that, because not every recorder sees the rows after a test's last request.
     pub(super) fn add_request(&mut self, statements: &[String], dialect: Dialect) {
         if !self.requests.insert(hash(&statements)) {
             return;
@@ -99,7 +106,9 @@ impl TableLog {
         }
     }
 
-    /// Withdraws each unique index in a report that a test may violate.
+    /// Removes from the report's fixes each unique index that the rows or the inserts of some test
+    /// may violate. If `has_all_tests` is false, the rows of some tests are unknown, so every such
+    /// index is removed. At most one fix is kept for each violation.
     pub(super) fn withdraw_indexes(&self, report: &mut ScanReport, has_all_tests: bool) {
         let races = report.races.iter_mut();
         let occurrences = races.flat_map(|race| &mut race.occurrences);

@@ -14,24 +14,29 @@ use rowlock_program::unix_time::{MAX_DISTANCE_MICROS, UnixTime};
 use super::spec::RaceSpec;
 use super::state::State;
 
-/// A time that is a multiple of this was chosen, as that of an appointment is, or names a period, as
-/// the key of a daily total does. A request computes the same value again, so it must not move.
+/// A timestamp that is a multiple of this (five minutes) is not moved. It was probably not read
+/// from the clock, but chosen, like the time of an appointment, or it names a period, like the key
+/// of a daily total. A request would compute the same value again, and must still find it.
 const ROUND_MICROS: i64 = 5 * 60 * SECOND;
 
-/// A number that is long enough to be a Unix time, or a fraction, whose digits are none.
+/// Matches a number that is long enough to be a Unix time. It also matches the fractional part of
+/// any other number, so that those digits are not mistaken for a Unix time.
 static LONG_NUMBER: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?-u)(?<whole>\b\d{10,19})(?<fraction>\.\d+)?\b|\.\d+";
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// How far the times of some rows move.
+/// Moves the timestamps in recorded rows forward by the time that has passed since they were
+/// recorded. For example, a token that had one minute left in its test then still has one minute
+/// left in the race.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TimeShift {
     /// When the rows were read, in microseconds since 1970-01-01 UTC.
     origin_micros: i64,
     seconds: i64,
-    /// The times that the requests refer to, in the same unit as `origin_micros`. The requests do not
-    /// change, so neither may these. One may be a part of a name, as in `sku-1772366467123`.
+    /// The times that occur in the requests or their statements, in the same unit as
+    /// `origin_micros`. The requests are sent again unchanged, so these times must not be moved in
+    /// the rows either. Such a time may be a part of a name, as in `sku-1772366467123`.
     quoted: Arc<BTreeSet<i64>>,
 }
 
@@ -68,7 +73,9 @@ impl TimeShift {
         }
     }
 
-    /// Returns whether a time has presumably been computed from the clock, and could pass in a scan.
+    /// Returns whether a timestamp should be moved. It should if it was presumably computed from
+    /// the clock during the test: it is within a day of the recording, is not a round time, and
+    /// does not occur in a request.
     fn moves(&self, micros: i64) -> bool {
         micros.abs_diff(self.origin_micros) <= MAX_DISTANCE_MICROS
             && micros % ROUND_MICROS != 0
@@ -102,7 +109,8 @@ impl TimeShift {
         back.apply(script)
     }
 
-    /// Returns the time to which the rows move, in microseconds since 1970-01-01 UTC.
+    /// Returns the time that corresponds to the moment of the recording after the shift, which is
+    /// roughly the present, in microseconds since 1970-01-01 UTC.
     pub(super) fn now_micros(&self) -> i64 {
         self.origin_micros + self.seconds * SECOND
     }
@@ -129,9 +137,13 @@ impl State {
         }
     }
 
-    /// Returns the states to try if requests depart from their test in `moved`, which is this state with its
-    /// times moved. First the times that they name move too, since a request may only repeat a deadline that it
-    /// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
+    /// Returns other versions of this database to try if the requests do not behave as in their
+    /// test when they start from `moved`, which is this database with its timestamps moved forward.
+    ///
+    /// In the first version, the times that occur in the requests are moved too, since a request
+    /// may merely repeat a deadline that it has read from the rows. The last resort is the rows
+    /// exactly as they were recorded, which a request needs if it carries a signature of one of
+    /// their timestamps.
     pub(super) fn other_times(&self, moved: &State) -> VecDeque<State> {
         let all_moved = self.shifted(TimeShift {
             quoted: Arc::default(),

@@ -1,5 +1,7 @@
-//! Keeps a fork server with preloaded code for each of the requests that were raced last. Every run still
-//! gets a new fork, so these are not the warm servers of a search.
+//! Speeds up the runs of the most recently raced requests. For each, it keeps a *fork server*: a
+//! child of the paused test process that has preloaded the code, and forks once for each run. Every
+//! run thus gets a new process, unlike with `--server`, where an application server may stay
+//! running between runs.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -9,11 +11,13 @@ use rowlock_program::WarmForkServer;
 use super::capture::PausedFork;
 use crate::supervise;
 
-/// The number of servers that one thread keeps. The races of a test reuse its last few requests, and
-/// each server holds a process and a dozen descriptors.
+/// The maximum number of preloaded fork servers that one thread keeps. The races of a test reuse
+/// its last few requests, and each fork server needs a process and a dozen file descriptors.
 const KEPT_MAX: usize = 4;
 
-/// The socket of each [`PausedFork`] with its preloaded fork server, if it can have one, most recently used last.
+/// A cache of processes that have preloaded the application's code, and so start the runs of a
+/// request faster. Each entry has the socket of a [`PausedFork`], and its preloaded child if one
+/// could be started. The most recently used entry is last.
 #[derive(Debug, Default)]
 pub(super) struct WarmForks(VecDeque<(PathBuf, Option<WarmForkServer>)>);
 
@@ -23,7 +27,8 @@ impl WarmForks {
         let known = self.0.iter().position(|(socket, _)| *socket == fork.socket);
         let warm = match known.and_then(|at| self.0.remove(at)) {
             Some((_, warm)) => warm,
-            // An error also occurs in the first run, which reports it.
+            // An error is ignored here. It will occur again in the first run of the race, which
+            // reports it.
             None => {
                 WarmForkServer::start(&fork.socket, PausedFork::WARM_UP, supervise::is_interrupted)
                     .unwrap_or_default()

@@ -24,7 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a worker's stack in bytes, which is that of a main thread on Linux.
 const STACK_BYTES: usize = 8 << 20;
 
-/// The races of one [agenda](super::passes::Agenda), in progress.
+/// The shared state of the worker threads while they run the races of one
+/// [agenda](super::passes::Agenda), which is a list of tests to race.
 pub(crate) struct Scan<'a> {
     protection: &'a Protection,
     observer: &'a dyn ScanObserver,
@@ -36,27 +37,31 @@ pub(crate) struct Scan<'a> {
     results: Mutex<Results>,
 }
 
-/// Keeps the races away from the user's files and databases.
+/// Protects the user's files and databases from the races. It checks that the sandbox is available,
+/// and that no service which the application may connect to is a database server.
 pub(super) struct Protection(Arc<Scanning>);
 
 impl Protection {
-    /// Fails if races could change the user's files, and the user has not agreed to that. Also fails as
-    /// [`check`](Self::check) does.
+    /// Fails if races could change the user's files, and the user has not agreed to that. Also
+    /// fails as [`check`](Self::check) does.
     pub(super) fn begin(options: &ScanOptions) -> Result<Protection, Failure> {
         rowlock_program::is_confined().map_err(|error| Failure::Usage(error.to_string()))?;
         let protection = Protection::of_services(options);
         protection.check().map(|()| protection)
     }
 
-    /// Begins to examine the allowed and the ignored services.
+    /// Starts checking whether any service that the user has allowed or ignored is a database
+    /// server. [`check`](Self::check) returns the result.
     pub(super) fn of_services(options: &ScanOptions) -> Protection {
         Protection(Scanning::begin(&options.services))
     }
 
-    /// Notes the addresses of the user's databases. Those that are not valid are left out.
+    /// Registers the addresses of the user's own databases, which races must never reach. Addresses
+    /// that cannot be parsed are skipped.
     ///
     /// # Errors
-    /// Fails if an allowed or ignored service is one of those databases, or any other.
+    /// Fails if a service that the user has allowed or ignored is one of those databases, or any
+    /// other database server.
     pub(super) fn add_databases(&self, databases: &[String]) -> Result<(), Failure> {
         for database in databases.iter().filter_map(|text| text.parse().ok()) {
             self.0.add_database(database);
@@ -73,13 +78,17 @@ impl Protection {
     }
 }
 
-/// Each race, with the notes of those of its requests that write.
+/// Each race that has run, with the identifiers that its writing requests had in the first run of
+/// the tests. With these, a scan of a pull request can repeat the race with the same requests.
 pub(super) type Sources = Vec<(Race, Vec<NoteId>)>;
 
-/// Races the tests that `recorder` adds. `only` is passed to [`Planner::repeating`].
+/// Starts the worker threads, calls `recorder`, and races the requests of the tests that it adds.
+/// If `only` is set, only races between the same routes as one of those run (see
+/// [`Planner::repeating`]).
 ///
 /// # Errors
-/// Fails if `recorder` does, if a service is a database server, or if no race can run.
+/// Fails if `recorder` does, if an allowed or ignored service is a database server, or if no race
+/// can run.
 pub(super) fn run(
     options: &ScanOptions,
     only: Option<&[Race]>,
@@ -110,7 +119,8 @@ pub(super) fn run(
         scan.update(|queue| queue.is_closed = true);
         scan.drain();
     });
-    // A refusal may be the cause of any other failure.
+    // If an allowed service has turned out to be a database server, that error comes first, because
+    // it may be the cause of any other failure.
     protection.check()?;
     let mut results = std::mem::take(&mut *lock(&scan.results));
     let sources = std::mem::take(&mut results.sources);
@@ -118,7 +128,8 @@ pub(super) fn run(
     results.complete(&mut report);
     let has_findings = report.races.iter().any(RaceReport::has_new_finding);
     match lock(&scan.queue).failure.take() {
-        // A signal to the process group also ends the servers. That must not cost the findings.
+        // Ctrl-C signals the whole process group, and so also ends the database servers. The
+        // resulting failure must not discard the findings.
         Some(failure) if !(supervise::is_interrupted() && has_findings) => Err(failure),
         _ => Ok((report, sources)),
     }
@@ -132,7 +143,8 @@ impl Scan<'_> {
         !is_spent && queue.failure.is_none() && !supervise::is_interrupted()
     }
 
-    /// Begins a pass that adds a number of tests.
+    /// Begins a run of the test suite that will add this number of `tests`, whose races are
+    /// executed in this `order`.
     pub(super) fn begin_pass(&self, order: Order, tests: usize) {
         self.update(|queue| {
             queue.order = order;
@@ -164,7 +176,8 @@ impl Scan<'_> {
         result
     }
 
-    /// Ends a pass, and reports the progress at intervals until its last race is over.
+    /// Ends the current run of the test suite, and waits until all of its races are over. Meanwhile
+    /// it reports the progress at intervals.
     pub(super) fn drain(&self) {
         self.update(|queue| queue.tests_left = 0);
         let mut queue = lock(&self.queue);
@@ -184,7 +197,8 @@ impl Scan<'_> {
         queue.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the next race or probe. Returns `None` if there will be no other.
+    /// Waits for the next entry of the queue. Returns `None` if no work is left and none will be
+    /// added.
     fn next(&self) -> Option<(Work, Assignment)> {
         let mut queue = self.wait_while(|queue| queue.blocks_worker());
         self.changed.notify_all();
@@ -223,7 +237,8 @@ impl Scan<'_> {
         self.update(|queue| queue.end_race(assignment, spec, &report, Instant::now()));
     }
 
-    /// Returns the value of a result, or ends the scan if it is an error or a service has been refused.
+    /// Returns the value of `result`. If that is an error, or if an allowed service has turned out
+    /// to be a database server, it ends the scan with that failure and returns `None`.
     fn unless_failed<T>(&self, result: Result<T, Failure>) -> Option<T> {
         let fail = |failure| self.update(|queue| queue.fail(failure));
         self.protection.check().and(result).map_err(fail).ok()

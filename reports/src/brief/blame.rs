@@ -1,4 +1,5 @@
-//! The check and the act of a violation, for a terminal.
+//! Renders the two statements that are at fault in a violation for a terminal: the *check*, a read
+//! whose result went stale, and the *act*, which relied on that result.
 //!
 //! ```text
 //!   check  shop/views.py:17, in buy (request-1)
@@ -19,14 +20,17 @@ use crate::shorten::{one_line, without_qualifiers};
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
-/// The width of a role, with the spaces after it.
+/// The width of the column that has the role of a statement, such as `check` or `act`, including
+/// the spaces after it.
 const ROLE_WIDTH: usize = 7;
-/// The column at which places and statements start.
+/// The column at which source locations and SQL statements start.
 const INDENT: usize = 2 + ROLE_WIDTH;
-/// The width above which the rows of a result are only counted. An ORM reads every column.
+/// If the rows of a result are wider than this, only their number is shown. An ORM reads every
+/// column, so its rows are often long.
 const RESULT_MAX_WIDTH: usize = 40;
 
-/// Renders each of `blames` as a block of lines, which an empty line follows.
+/// Renders each pair of statements that is at fault, typically a stale read and the write that
+/// relied on it, as a block of lines. An empty line follows each block.
 pub(crate) fn render(
     violation: &Violation,
     blames: &[BlameView],
@@ -71,8 +75,10 @@ pub(crate) fn render(
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// Returns the name of a session of a pair. It has the number of its connection only if that tells it
-/// from another session of the pair, or in a deadlock, whose other side can be the same process.
+/// Returns the name under which a database session is shown next to the statements of `blame`. That
+/// is usually the name of its process, such as `request-1`. The number of the connection is kept,
+/// as in `request-1/2`, if another connection of the same process is involved too. It is also kept
+/// in a deadlock, whose other side can be the same process.
 fn label<'a>(blame: &BlameView, session: &'a str) -> &'a str {
     let own = blame.statements().map(|view| &*view.frame.actor);
     let writer = blame.interference.iter().map(|other| &*other.session);
@@ -85,7 +91,8 @@ fn label<'a>(blame: &BlameView, session: &'a str) -> &'a str {
     }
 }
 
-/// Returns the first [`INDENT`] columns of the first line of a statement.
+/// Returns the role of a statement, such as `check` or `act`, padded to fill the first [`INDENT`]
+/// columns of a line.
 fn role(view: &StatementView, options: &RenderOptions) -> String {
     let role = format!("{:ROLE_WIDTH$}", view.role);
     format!("  {}", paint(options.palette.strong, &role))
@@ -96,7 +103,8 @@ fn room(options: &RenderOptions) -> usize {
     room.max(STATEMENT_MIN_WIDTH)
 }
 
-/// Renders the role of a statement, its place with a `remark`, its text and its result.
+/// Renders a statement that is at fault: its role (such as `check`), its source location followed
+/// by `remark`, its SQL and its result.
 fn statement(
     violation: &Violation,
     view: &StatementView,
@@ -116,7 +124,7 @@ fn statement(
     let trace = violation.trace.as_deref();
     let columns = trace.map_or_else(Vec::new, |trace| decisive_columns(trace, view.event));
     let text = statement_and_result(&frame, &columns, Form::Full, room(options), palette);
-    // A place is never cut, so that an editor can open it.
+    // A source location is never truncated, so that an editor can open it.
     let place = view.place_text().map(|place| paint(palette.strong, &place));
     let remark = (!remark.is_empty()).then(|| paint(palette.dim, remark));
     let heading = Vec::from_iter(place.into_iter().chain(remark)).join(" ");

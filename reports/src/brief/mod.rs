@@ -1,5 +1,8 @@
-//! The short form of a counterexample. That of a program has its check and its act ([`Excerpt`]). Any
-//! other has its explanation, and the steps on which it depends:
+//! The short form of a counterexample, which is a run that shows a violation.
+//!
+//! If the source lines of a program are known, the short form quotes the stale read and the
+//! statement that relied on it ([`Excerpt`]). Otherwise it has an explanation of the violation, and
+//! the steps on which the violation depends:
 //!
 //! ```text
 //! Lost update: ann overwrote a change that it had not seen
@@ -37,9 +40,11 @@ use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
 
-/// The most lines that the short form takes, which leaves room for the verdict and the lines after it.
+/// The most lines that the short form takes, which leaves room for the verdict and the lines after
+/// it.
 pub(crate) const MAX_LINES: usize = 28;
-/// The fewest lines to which it can be limited.
+/// The smallest limit on the lines of the short form. A smaller limit from the caller is raised to
+/// this.
 const MIN_LINES: usize = 16;
 /// The lines that are set aside for the output of programs.
 const OUTPUT_LINES: usize = 6;
@@ -54,8 +59,8 @@ const TEXT_MAX_LINES: usize = 3;
 /// The most lines that a statement with subqueries takes.
 const SUBQUERIES_MAX_LINES: usize = 7;
 
-/// Renders the headline and as many sentences as fit into `limit` lines, followed by an empty line.
-/// The result is empty if nothing is known.
+/// Renders the explanation of a violation: its headline, and as many of its sentences as fit into
+/// `limit` lines, followed by an empty line. The result is empty if there is no explanation.
 pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderOptions) -> String {
     let explanation = Explanation::from_violation(violation);
     let headline = explanation.headline.iter();
@@ -76,9 +81,9 @@ pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderO
     }
 }
 
-/// Renders a counterexample in at most `limit` lines, or in full in verbose mode. A short run in
-/// which every step counts, and which has no source lines to show, is drawn as a timeline. `rest`
-/// tells the reader where to find the full run.
+/// Renders the run that shows a violation in at most `limit` lines, or in full in verbose mode. A
+/// short run in which every step is relevant, and which has no source lines to show, is drawn as a
+/// timeline. `rest` names the option or file with which the reader gets the full run, such as `-v`.
 pub(crate) fn counterexample(
     violation: &Violation,
     limit: usize,
@@ -114,7 +119,7 @@ pub(crate) fn counterexample(
     let everything = Listing::new(violation, &frames, (0..events.len()).collect(), options);
     let mut marked = BTreeSet::from_iter(violation.relevant_events.iter().copied());
     marked.extend(settings(events, &marked));
-    // A step can matter in a way that is not derived, so none is folded without need.
+    // A step can matter in a way that the analysis has missed, so all steps are shown if they fit.
     let is_unfolded = ((is_quiet && !is_of_workers(&frames)) || shown.len() == events.len())
         && (1..events.len()).contains(&marked.len())
         && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
@@ -159,8 +164,8 @@ pub(crate) fn counterexample(
     out
 }
 
-/// Renders the source lines of the checks and acts of a counterexample. The output of its programs
-/// gets the remainder of `limit` lines.
+/// Renders a violation as an excerpt of the source, with the stale read and the statement that
+/// relied on it. The output of the programs fills what remains of `limit` lines.
 fn blamed_counterexample(
     violation: &Violation,
     limit: usize,
@@ -191,7 +196,8 @@ fn blamed_counterexample(
     out + &String::from_iter(output.into_iter().map(|line| line + "\n"))
 }
 
-/// Renders the sentences of the explanation and a list of all steps, each followed by an empty line.
+/// Renders the sentences of the explanation and a list of all steps, each followed by an empty
+/// line.
 #[cfg(feature = "scan")]
 pub(crate) fn all_steps(violation: &Violation, options: &RenderOptions) -> String {
     let sentences = Explanation::from_violation(violation).sentences.into_iter();
@@ -207,23 +213,28 @@ pub(crate) fn all_steps(violation: &Violation, options: &RenderOptions) -> Strin
     blocks.map(|lines| lines.join("\n") + "\n\n").collect()
 }
 
-/// Returns the steps on which the violation depends, with the `notable` ones if its cause is
-/// not fully known, and the statements that determine which rows their transactions see.
+/// Returns the indexes of the steps that the short form lists. These are the steps on which the
+/// violation depends, and the statements that determine which rows their transactions see, such as
+/// `SET TRANSACTION`. If the cause is not fully known, the `notable` steps, which may be relevant,
+/// are added.
 fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let relevant = violation.relevant_events.iter().copied();
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
     let cause = violation.trace.as_ref().map(|trace| &trace.cause);
     let is_unexplained = cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial);
-    // The relevant steps of workers include the history of their job, and nearly all others are polls.
+    // In a run of workers that never exit, the relevant steps already include the history of the
+    // job, and nearly all other steps are polls. So those runs do not get the notable steps.
     if is_unexplained && (shown.is_empty() || !is_of_workers(&Frame::from_events(events))) {
         shown.extend(notable);
-        // A step with a name was written by the user, and is no greeting of a driver.
+        // A step with a name comes from the user's scenario file, so it is not one of the
+        // statements with which a driver sets up its connection.
         let local = violation.trace.iter().flat_map(|trace| &trace.local_steps);
         let is_named = |at: &&usize| events.get(**at).is_some_and(|event| event.step.is_some());
         shown.extend(local.filter(is_named));
     }
-    // The waits of a polling worker would leave no room for its statements.
+    // A polling worker causes many advances of the clock, which would leave no room for its
+    // statements.
     let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
     let advances = Vec::from_iter(shown.iter().copied().filter(is_advance));
     if advances.len() > ADVANCES_MAX {
@@ -233,11 +244,12 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     shown
 }
 
-/// Returns the steps that set the isolation level of one of `steps`, or that roll its transaction
-/// back to a savepoint before it.
+/// Returns the steps that set the isolation level for one of `steps`, or that roll back to a
+/// savepoint earlier in the same transaction. All steps are indexes into `events`.
 fn settings(events: &[Event], steps: &BTreeSet<usize>) -> BTreeSet<usize> {
     let mut found = BTreeSet::new();
-    // For each session, the last setting that lasts, and the steps in its current transaction.
+    // For each session, this has the last step that set its default isolation level, and the steps
+    // that affect only its current transaction.
     let mut sessions: BTreeMap<&str, (Option<usize>, Vec<usize>)> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
         let (default, current) = sessions.entry(&event.actor).or_default();
@@ -264,7 +276,9 @@ fn settings(events: &[Event], steps: &BTreeSet<usize>) -> BTreeSet<usize> {
     found
 }
 
-/// Returns all steps but those that certainly do not matter.
+/// Returns the indexes of the steps that may be relevant to a violation. It omits only routine
+/// steps, such as a driver's setup of its connection, repeated polls, and disconnects after all
+/// work is done.
 fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let trace = violation.trace.as_deref();
@@ -317,8 +331,9 @@ fn is_preparation(events: &[Event], at: usize) -> bool {
         && own.any(|other| kind(other) == Some(StatementKind::Sql))
 }
 
-/// Returns whether a session has got the same result for the same statement twice before, and has
-/// sent no other since. The second time can still be the event that a property counts.
+/// Returns whether the step at `at` is at least the third in a row in which its session sends the
+/// same statement and gets the same result, as when it polls. The second such step does not count,
+/// because it can be the very event that violates a property such as "at most once".
 fn is_repetition(events: &[Event], at: usize) -> bool {
     let event = &events[at];
     let earlier = events[..at].iter().rev();
@@ -340,8 +355,9 @@ fn mentioned(violation: &Violation) -> BTreeSet<usize> {
     facts.flat_map(Fact::steps).collect()
 }
 
-/// Orders `steps` by importance: those that the explanation mentions, then the other highlighted ones
-/// and their settings, and among equals the latest.
+/// Orders `steps` by importance. Those that the explanation mentions come first, then the other
+/// highlighted steps and the statements that set their isolation level. Within each group, later
+/// steps come first.
 fn rank(violation: &Violation, steps: &BTreeSet<usize>) -> Vec<usize> {
     let mentioned = mentioned(violation);
     let mut highlighted = BTreeSet::from_iter(highlighted_events(violation).0);
@@ -357,16 +373,17 @@ fn rank(violation: &Violation, steps: &BTreeSet<usize>) -> Vec<usize> {
 enum Form {
     /// As much of the step as fits on one line.
     Line,
-    /// Also its error, or the decisive assignments of an update.
+    /// Like `Line`, but further lines may show the step's error, or the assignments of an `UPDATE`
+    /// that matter for the violation.
     Essentials,
     /// As much as fits on a few lines.
     Full,
-    /// Also its subqueries, on more lines.
+    /// Like `Full`, but a statement with subqueries gets more lines, so that those are visible.
     Subqueries,
 }
 
-/// Returns the columns whose assignments in a step matter: those that the explanation names, or else
-/// those that the step changed.
+/// Returns the columns whose assignments in a step matter: those that the explanation names, or
+/// else those that the step changed.
 fn decisive_columns(trace: &Trace, at: usize) -> Vec<&str> {
     let named = trace.cause.facts.iter().find_map(|fact| match fact {
         Fact::Overwrote { lost, .. } if !lost.is_empty() && fact.steps().contains(&at) => {
@@ -416,7 +433,8 @@ fn locations(
         .filter_map(|&at| Some((at, frames[at].stack.first()?)));
     let location = |(at, call): (usize, &StackFrame)| {
         let text = distinct_place(call, &violation.stacks);
-        // The heading names a scenario file, so the end of its path is not worth the room.
+        // The heading of the report already names the scenario file, so a path that is too long is
+        // omitted instead of truncated.
         if is_script_step(call) && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
             (at, format!("line {}", call.line))
         } else if call.library.as_ref() == Some(&text) {
@@ -428,8 +446,8 @@ fn locations(
     located.map(location).collect()
 }
 
-/// Fits a line of a package into its column, if possible as `queue-1.2.0/…/job.rs:7`. If that is too
-/// long, the package loses the end of its name.
+/// Fits a line of a package into its column, if possible as `queue-1.2.0/…/job.rs:7`. If that is
+/// too long, the package loses the end of its name.
 fn shorten_package_line(text: &str) -> String {
     let ends = text.split_once('/').zip(text.rsplit_once('/'));
     let short = ends.map(|((package, _), (_, file))| {
@@ -481,7 +499,8 @@ impl<'a> Listing<'a> {
         extra.sum()
     }
 
-    /// Renders each step on one line, and gives the remainder of `room` lines to `ranked` in turn.
+    /// Renders each step on one line. While the total stays within `room` lines, it then expands
+    /// the steps in `ranked`, in that order, to show more of their SQL and results.
     fn lines(&self, ranked: &[usize], room: usize) -> Vec<String> {
         let steps = self
             .shown
@@ -550,8 +569,8 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Renders the action of a session in a step and its result, in lines of `room` columns. An update keeps
-/// its assignments to `columns`.
+/// Renders what a session does in a step, usually an SQL statement, and its result, in lines of
+/// `room` columns. If an `UPDATE` must be shortened, its assignments to `columns` are kept.
 fn statement_and_result(
     frame: &Frame,
     columns: &[&str],
@@ -560,7 +579,8 @@ fn statement_and_result(
     palette: Palette,
 ) -> Vec<String> {
     let Some(outcome) = &frame.outcome else {
-        // The rows that a program on SQLite has committed may be all that a report can show of its work.
+        // For a program on SQLite, the SQL may be unknown. The rows that it has committed are then
+        // all that a report can show of its work, so they get several lines.
         return match (frame.statement.as_ref().and_then(Statement::action), form) {
             (Some(ClientAction::UseFile(_)), Form::Full | Form::Subqueries) => {
                 wrap_within(&action(frame, room * TEXT_MAX_LINES), room, TEXT_MAX_LINES)
@@ -629,7 +649,8 @@ fn sent_sql(frame: &Frame, room: usize) -> Option<(String, String)> {
     Some((sql, arguments(statement, room / 4)))
 }
 
-/// Returns a statement on about `count` lines of `room` columns, if one line would hide its effect.
+/// Returns a statement wrapped to about `count` lines of `room` columns. Returns `None` if the step
+/// sends no SQL, or if the statement is still understandable when it is shortened to one line.
 fn wrapped_action(frame: &Frame, room: usize, count: usize) -> Option<Vec<String>> {
     let (sql, args) = sent_sql(frame, room)?;
     let limit = ((room - 2) * count).saturating_sub(width(&args));
@@ -649,8 +670,9 @@ fn with_arguments(mut lines: Vec<String>, args: &str, room: usize) -> Vec<String
     lines
 }
 
-/// Returns at most `count` lines of `room` columns with an update that keeps its assignments to as
-/// many of `columns` as fit. Returns `None` if none does, or if the whole statement fits on a line.
+/// Shortens an `UPDATE` to at most `count` lines of `room` columns, and keeps its assignments to as
+/// many of `columns` as fit. Returns `None` if not even one of those assignments fits, or if the
+/// whole statement fits on one line anyway.
 fn update(frame: &Frame, columns: &[&str], room: usize, count: usize) -> Option<Vec<String>> {
     let (sql, args) = sent_sql(frame, room)?;
     if width(&sql) + width(&args) <= room {

@@ -1,4 +1,5 @@
-//! How a race came about, and the words for that.
+//! Describes how the scan has constructed a race: where its second request and its initial rows
+//! come from.
 
 use rowlock_model::redact;
 
@@ -8,47 +9,54 @@ use crate::layout::{pluralize, truncate};
 /// The width of a replaced value in a sentence, in columns.
 const VALUE_WIDTH_MAX: usize = 40;
 
-/// How a race came about. The default is a request against a copy of itself, from the rows of its test.
+/// How the scan has constructed a race of two requests: where the second request and the initial
+/// rows come from. The default is a request against a copy of itself, starting from the rows that
+/// it had in its test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Basis {
     /// Where the second request comes from.
     pub opponent: Opponent,
-    /// If the rows were moved to a limit, the number of such requests whose changes were added to the rows
-    /// of the test.
+    /// Set if the race starts just before a limit of the application, such as a quota. It is the
+    /// number of earlier requests whose changes the scan has added to the rows of the test to get
+    /// there. For a quota of five keys and a test that has none, it is 4.
     pub limit: Option<u64>,
-    /// Whether each of the two is a task, a command or a function that its test has called directly, and
-    /// so has no HTTP status.
+    /// For each of the two requests, whether it is really a task, a command or a function that its
+    /// test has called directly, and so has no HTTP status.
     pub is_call: [bool; 2],
 }
 
 /// Where the second request of a race comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Opponent {
-    /// It is a copy of the first.
+    /// The second request is an exact copy of the first.
     #[default]
     Copy,
-    /// It is a copy of the first for which the database sees other values.
+    /// The second request is a *rival*: a copy of the first in which some values, such as an email
+    /// address, are replaced on their way to the database. It simulates the same request from a
+    /// second user.
     Rival(Vec<Replacement>),
-    /// The test of the first has sent it later.
+    /// The same test has sent both requests, the second one later than the first.
     SameTest,
-    /// Another test has sent it, from equal rows.
+    /// The two requests come from different tests, in which they started from equal rows.
     OtherTest,
 }
 
-/// A value in which a rival differs from the recorded request.
+/// A value that the scan has replaced in the copy of a recorded request, in order to simulate a
+/// second user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
-    /// A column in which the request stores it, as `table.column`.
+    /// A column in which the request stores the value, as `table.column`.
     pub column: String,
     /// The recorded value.
     pub value: String,
-    /// That of the rival.
+    /// The value that the copy of the request stores instead.
     pub substitute: String,
 }
 
 impl Replacement {
     fn describe(&self) -> String {
-        // A secret that has been cut off would not be recognized.
+        // Secrets are masked before the value is truncated, because a truncated secret would not be
+        // recognized.
         let [value, substitute] = [&self.value, &self.substitute].map(|text| redact::mask(text));
         let short = truncate(&value, VALUE_WIDTH_MAX);
         if short == value {
@@ -60,25 +68,28 @@ impl Replacement {
 }
 
 impl Basis {
-    /// Returns whether one test has sent both requests, with these values and from these rows. Under a time
-    /// budget, such races come first.
+    /// Returns whether this is the simplest type of race: HTTP requests from one test, with their
+    /// recorded values and rows. Under a time budget, such races run first.
     pub fn is_plain(&self) -> bool {
         matches!(self.opponent, Opponent::Copy | Opponent::SameTest)
             && self.limit.is_none()
             && !self.has_call()
     }
 
-    /// Returns whether it races a recorded request against an exact copy, from the recorded rows.
+    /// Returns whether the race runs a recorded request against an exact copy of itself, starting
+    /// from the recorded rows.
     pub fn is_repetition(&self) -> bool {
         self.opponent == Opponent::Copy && self.limit.is_none()
     }
 
-    /// Returns whether one of the two is a direct call.
+    /// Returns whether at least one side of the race is a direct call of a function, and not an
+    /// HTTP request.
     pub fn has_call(&self) -> bool {
         self.is_call.contains(&true)
     }
 
-    /// Returns whether the second request was made by replacing values.
+    /// Returns whether the second request is a copy of the first with other values, as from a
+    /// second user.
     pub fn has_rival(&self) -> bool {
         matches!(self.opponent, Opponent::Rival(_))
     }
@@ -91,7 +102,8 @@ impl Basis {
         }
     }
 
-    /// Returns its name in the JSON format. If several apply, it is that of the last step in making the race.
+    /// Returns the value of the key `basis` in the JSON format. If several names apply, the first
+    /// of `rival`, `limit`, `call` and `other-test` is used.
     pub fn name(&self) -> &'static str {
         match self.opponent {
             Opponent::Rival(_) => "rival",
@@ -108,7 +120,8 @@ impl Basis {
         LABELS[at][usize::from(self.is_call[at])]
     }
 
-    /// Returns the word for what is raced.
+    /// Returns `call` if both sides of the race are direct calls of functions, and otherwise
+    /// `request`.
     pub(super) fn noun(&self) -> &'static str {
         match self.is_call {
             [true, true] => "call",
@@ -116,7 +129,9 @@ impl Basis {
         }
     }
 
-    /// Returns the words that follow the routes in the name of a race, each after a space.
+    /// Returns the words that follow the routes in the name of a race, such as
+    /// `after 4 such requests`, with a leading space. The result is empty for a race with recorded
+    /// values and rows.
     pub(super) fn qualifier(&self) -> String {
         let mut words = String::new();
         if self.has_rival() {
@@ -129,8 +144,9 @@ impl Basis {
         words
     }
 
-    /// Returns a sentence or two for each thing that no test has done. `have_succeeded` is whether both
-    /// requests have succeeded in the concurrent run.
+    /// Explains to the user how the race differs from what the tests do: the scan may have added
+    /// rows, replaced values, or combined the requests of two tests. There is one string for each
+    /// difference. `have_succeeded` is whether both requests have succeeded in the concurrent run.
     pub(super) fn explanations(&self, have_succeeded: bool) -> Vec<String> {
         let noun = self.noun();
         let mut sentences = Vec::new();

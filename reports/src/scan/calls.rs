@@ -1,19 +1,24 @@
-//! Words the results of tasks, commands and functions that tests call directly.
+//! Describes the results of tasks, commands and functions that tests call directly.
 //!
-//! A call is raced as a request whose status stands for the way in which it has ended.
+//! The scan races such a call as if it were an HTTP request. The Python plugin encodes how the call
+//! has ended as a status, such as 203 for a result of `None`. This module turns those statuses back
+//! into words.
 
 use std::collections::BTreeSet;
 
 use super::Race;
 use crate::layout::pluralize;
 
-/// The answer of a call that the scan could not make, because the other request has deleted one of its arguments.
+/// The status that encodes that the scan could not make a direct call, because the other request
+/// has deleted the row of a model object among its arguments.
 pub const MISSING_ROW: &str = "404";
 
-/// The answer of a call that has ended with an exception which the application does not raise on purpose.
+/// The status that encodes that a direct call has ended with an exception which the application
+/// does not raise on purpose.
 pub(super) const CRASHED: &str = "500";
 
-/// Returns the verb phrase for a call with this answer, in the singular and in the plural.
+/// Returns a verb phrase that says how a direct call has ended, in the singular and in the plural.
+/// `answer` starts with the status in which the Python plugin has encoded that.
 fn ending(answer: &str) -> [&'static str; 2] {
     match answer.split(' ').next().unwrap_or_default() {
         "200" => ["returns a value", "return a value"],
@@ -34,7 +39,8 @@ fn ending(answer: &str) -> [&'static str; 2] {
     }
 }
 
-/// Says how the two racers end, of which at least one is a call.
+/// Says how the two sides of a race end, of which at least one is a direct call, as in
+/// `both calls return True`. Returns `None` unless there are exactly two `answers`.
 pub(super) fn endings(race: &Race, answers: &[String]) -> Option<String> {
     let is_call = race.basis.is_call;
     let [first, second] = answers else {

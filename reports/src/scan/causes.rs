@@ -1,7 +1,8 @@
 //! Joins the findings at different lines that follow from one stale read.
 //!
-//! A view that loads a row may go on to update it, to insert a related row or to read another, depending on
-//! its input. Each of these acts has its own rule and line, but the view has one defect.
+//! A view that loads a row may go on to update it, to insert a related row or to read another,
+//! depending on its input. Each of these later statements is reported under its own rule and line,
+//! but the view has only one defect.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,19 +12,22 @@ use rowlock_model::blame::BlameKind;
 use super::findings::Finding;
 use super::{Occurrence, Race};
 
-/// One use of a query as a check. The line of the query is not enough to identify it, because a getter
-/// serves many functions, and a generic view serves many routes.
+/// Identifies a query whose result went stale in a race, together with the code that used it. The
+/// source line of the query is not enough, because a getter serves many functions, and a generic
+/// view serves many routes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Read<'a> {
     route: &'a str,
     table: &'a str,
-    /// The file and the line of the query, and of its call in the function that both checks and acts.
+    /// The file and the line of the query itself, and then those of the call that leads to the
+    /// query in the function that relies on its result.
     lines: [(&'a str, u32); 2],
 }
 
 impl<'a> Read<'a> {
-    /// Returns the first check of an occurrence, if a function of the project both makes it and acts on it.
-    /// That excludes a query that a framework makes before the view, on which unrelated code relies.
+    /// Returns the first stale query of a violation, if one function of the project both makes the
+    /// query and relies on its result. This excludes a query that a framework makes before the
+    /// view, such as that for the current user, because unrelated code relies on such a query.
     fn of(race: &'a Race, occurrence: &'a Occurrence) -> Option<Read<'a>> {
         let pair = occurrence.blame.first()?;
         let is_stale = !matches!(pair.kind, BlameKind::Interrupted | BlameKind::Deadlock);
@@ -40,7 +44,8 @@ impl<'a> Read<'a> {
     }
 }
 
-/// Returns the reads of a finding's races. `None` stands for any check that is not a [`Read`].
+/// Returns the stale queries of all races of a finding. The set contains `None` if a race has a
+/// stale query that [`Read::of`] cannot identify.
 fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
     finding
         .occurrences()
@@ -49,11 +54,13 @@ fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
         .collect()
 }
 
-/// Takes one finding for each rule and line, and joins each to another that has all of its reads.
+/// Merges the findings that have the same cause. `findings` has one for each rule and source line.
+/// A finding is merged into another if all of its stale queries are also among those of the other.
 ///
-/// One common read is not enough, since a chain of such findings could connect unrelated races. The line with
-/// the most reads is shown, and among equals that of `check-then-insert`, which is the common check itself.
-/// A violation is never hidden behind a finding for review.
+/// One common query is not enough, since a chain of such findings could connect unrelated races.
+/// The merged finding is shown at the line with the most stale queries. On a tie,
+/// `check-then-insert` is preferred, because that rule is reported at the common query itself. A
+/// definite violation is never merged into a finding that only needs review.
 pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
     let is_violation = |finding: &Finding<'_>| finding.occurrence.finding.kind.is_violation();
     findings.sort_by_cached_key(|finding| {

@@ -1,4 +1,5 @@
-//! What a scan of a pull request adds to the report: its base, and the findings that are not new.
+//! What a scan of a pull request adds to the report: the commit on which the pull request is based
+//! (the *base*), and the findings that are not new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,8 @@ use super::describe::titled_list;
 use super::{FindingKey, Occurrence, Race};
 use crate::layout::pluralize;
 
-/// The comparison of the working directory with the base of a change.
+/// The comparison of the working directory with the *base* of a pull request, which is the commit
+/// at which the pull request has branched off.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeReport {
     /// The reference of Git that the user has named, such as `origin/main`.
@@ -15,40 +17,50 @@ pub struct ChangeReport {
     pub commit: String,
     /// Whether anything has changed apart from tests, comments, documentation and dependencies.
     pub changes_application: bool,
-    /// Whether the scan knows which functions each request runs. Otherwise it has compared only statements.
+    /// Whether the scan knows which functions each request runs. Otherwise it has compared only
+    /// statements.
     pub follows_functions: bool,
-    /// Whether a part of the change could be followed only by comparing the statements of both versions.
+    /// Whether the functions that the requests run do not account for the whole change, as when a
+    /// setting or a model has changed. The scan has then looked for affected requests by comparing
+    /// their SQL statements before and after the change.
     pub has_compared_statements: bool,
-    /// The functions that are removed, or that have changed but run in no request of the tests. A handler of
-    /// duplicate keys is an example, since it may run only in a race.
+    /// The functions that are removed, or that have changed but run in no request of the tests. A
+    /// handler of duplicate keys is an example, since it may run only in a race.
     pub idle_functions: Vec<String>,
     /// The changed files that count as tests.
     pub tests: Vec<String>,
-    /// The changed migrations, if the tables of the tests are nevertheless the same in both versions.
+    /// The changed migration files, if the tests have the same tables with and without the change.
+    /// The tests then probably use a database that was migrated before the scan, so these
+    /// migrations were not checked.
     pub idle_migrations: Vec<String>,
     /// The changed files that list dependencies.
     pub dependencies: Vec<String>,
-    /// Why the tests have not run properly on the base, possibly followed by lines of their output.
+    /// Why the tests have not run properly on the base commit, possibly followed by lines of their
+    /// output.
     pub base_problem: Option<String>,
-    /// The occurrences that the base has too. They are not among those of the races.
+    /// The violations that also occur on the base commit, each with its race. They have been
+    /// removed from the reports of the races.
     pub old: Vec<(Race, Occurrence)>,
-    /// The occurrences that the base may have too, each with the reason for which its race was not completed
-    /// there. They are not among those of the races either.
+    /// The violations that may also occur on the base commit, each with its race and the reason why
+    /// that race could not be completed there. They have been removed from the reports of the
+    /// races.
     pub undecided: Vec<(Race, Occurrence, String)>,
 }
 
 impl ChangeReport {
-    /// Returns a line for each old finding.
+    /// Returns a line of text for each finding that the base commit has too.
     pub(super) fn old_findings(&self) -> Vec<String> {
         describe_findings(self.old.iter().map(|(race, found)| (race, found)))
     }
 
-    /// Returns a line for each undecided finding.
+    /// Returns a line of text for each finding of which the scan could not determine whether the
+    /// base commit has it too.
     pub(super) fn undecided_findings(&self) -> Vec<String> {
         describe_findings(self.undecided.iter().map(|(race, found, _)| (race, found)))
     }
 
-    /// Returns the line of the summary that names the base.
+    /// Returns the line of the summary that names the commit with which the pull request is
+    /// compared.
     pub(super) fn base_line(&self) -> String {
         format!(
             "Base: {:.10}, the merge base with {}",
@@ -88,7 +100,8 @@ impl ChangeReport {
         heading.into_iter().chain(details).collect()
     }
 
-    /// Returns the lines of the summary on what was not checked or is not new. Details are indented.
+    /// Returns the lines of the summary on what was not checked or is not new. Details are
+    /// indented.
     pub(super) fn lines(&self, option_prefix: &str, is_verbose: bool) -> Vec<String> {
         let indented = |line: String| format!("  {line}");
         let mut lines = self.unchecked_lines(is_verbose);
@@ -132,7 +145,7 @@ impl ChangeReport {
         lines
     }
 
-    /// Returns why no request was selected, as a clause.
+    /// Returns why the pull request affects no request that could be raced, as a clause.
     pub(super) fn why_nothing_is_selected(&self) -> &'static str {
         if !self.changes_application {
             "the code of the application has not changed"
@@ -144,7 +157,8 @@ impl ChangeReport {
     }
 }
 
-/// Groups occurrences into findings, and describes each finding by its first occurrence.
+/// Groups violations by their rule and source line (or their routes, if the line is unknown), and
+/// describes the first violation of each group in one line.
 fn describe_findings<'a>(
     occurrences: impl Iterator<Item = (&'a Race, &'a Occurrence)>,
 ) -> Vec<String> {

@@ -1,4 +1,5 @@
-//! One finding of a scan as text: its line of the index, its source excerpt, and its long form.
+//! Renders one finding of a scan as text: as a line in the list at the end of the report, as a
+//! short form with a source excerpt, and as a long form with its SQL.
 
 use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
@@ -17,7 +18,8 @@ use crate::terminal::RenderOptions;
 /// The most routes that a list names, unless the mode is verbose.
 const ROUTES_SHOWN: usize = 3;
 
-/// Returns the first line of a finding, such as `error[check-then-insert]: shop_order has 1 row too many`.
+/// Returns the first line of a finding, such as `error[check-then-insert]: shop_order has 1 row too
+/// many`.
 pub(super) fn title(finding: &Finding<'_>) -> String {
     let level = finding.level().name();
     match finding.rule() {
@@ -26,7 +28,9 @@ pub(super) fn title(finding: &Finding<'_>) -> String {
     }
 }
 
-/// Names one difference from the serial runs. For the note, it counts the races instead.
+/// Returns the message in the title of a finding. For an error, it names one way in which the
+/// result differs from that of the requests run one after another. For the note that collects the
+/// races in libraries, it counts those races.
 pub(super) fn message(finding: &Finding<'_>) -> String {
     match finding.level() {
         Level::Error => race_message(finding),
@@ -82,7 +86,8 @@ pub(super) fn position(finding: &Finding<'_>) -> String {
     line.map_or_else(|| finding.race.race.name(), ToString::to_string)
 }
 
-/// Returns the columns of a finding in the index: its position, its rule and its message.
+/// Returns the columns of a finding in the list at the end of the report: its source line (or its
+/// routes, if that is unknown), its rule and its message.
 pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
     let mut message = race_message(finding);
     let routes = finding.routes();
@@ -97,8 +102,8 @@ pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
     ]
 }
 
-/// Renders an error with its source lines, or the note with a line for each of its races. Each line ends
-/// with a newline.
+/// Renders a finding for the default report. An error is shown with its source lines. The note that
+/// collects the races in libraries gets one line for each race. Each line ends with a newline.
 pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
     if finding.level() == Level::Note {
         let races = library_races(finding).map(|line| format!("  {line}\n"));
@@ -126,8 +131,9 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     excerpt.render(options)
 }
 
-/// Returns the sentences about the races of an error that are not shown: how many there are, and what
-/// goes wrong at each of its other lines.
+/// An error can combine several races, of which only one is shown in detail. Returns a sentence
+/// that counts them if there are several, and a line for each other source line that has the same
+/// cause.
 pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     let lines = finding.distinct_lines();
     let count = finding.distinct_races().len();
@@ -141,8 +147,9 @@ pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     here.into_iter().chain(elsewhere).collect()
 }
 
-/// Suggests the comments that accept a finding, one for each of its lines. With `names_line`, or if there are
-/// several, each suggestion also says where its comment belongs.
+/// Suggests the `rowlock: ignore` comments that would accept a finding, one for each of its source
+/// lines. With `names_line`, or if there are several lines, each suggestion also says where its
+/// comment belongs.
 pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String> {
     let parts = finding.distinct_lines();
     let suggest = |part: &Finding<'_>| {
@@ -154,9 +161,10 @@ pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String
     parts.iter().filter_map(suggest).collect()
 }
 
-/// Returns the remedy for a note whose library may be the project itself, as after `pip install .`.
+/// Returns a hint for the note on races in libraries, if those races pass through no file of the
+/// project. The "library" may then be the project itself, as after `pip install .`.
 pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str> {
-    // An accepted race has no call stacks to judge by.
+    // An accepted race has no call stacks, so it is unknown whether it passes through the project.
     let has_stacks = finding.violation().is_some();
     (finding.level() == Level::Note && has_stacks && !finding.has_project_frame()).then_some(
         "These races pass only through installed packages. If one of those is your own project, \
@@ -165,7 +173,8 @@ pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str>
     )
 }
 
-/// Renders the title of the note, and its remedy if it has one. Each line ends with a newline.
+/// Renders the title of the note that collects the races in libraries, followed by its
+/// [`installation_remedy`] if it has one. Each line ends with a newline.
 pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> String {
     let mut out = title(note) + "\n";
     if let Some(remedy) = installation_remedy(note) {
@@ -175,7 +184,8 @@ pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> Strin
     out
 }
 
-/// Describes each race of the note in one line.
+/// Describes each race that lies entirely in libraries in one line. `note` is the finding that
+/// collects them.
 pub(super) fn library_races(note: &Finding<'_>) -> impl Iterator<Item = String> {
     note.distinct_races()
         .into_iter()
@@ -196,7 +206,8 @@ fn short_answers(finding: &Finding<'_>) -> String {
     blame::short_answers(&format!("{},{times} at once", race.name()), answers, serial)
 }
 
-/// Returns the checked fix with its details, or else the advice in one sentence.
+/// Returns the fix that the scan has verified by running the race again, with its details. If there
+/// is none, returns the unverified advice in one sentence.
 fn short_fix(finding: &Finding<'_>) -> Option<String> {
     let advice = finding.fixes()?.advice()?;
     let label = advice.label();
@@ -211,15 +222,17 @@ fn short_fix(finding: &Finding<'_>) -> Option<String> {
     ))
 }
 
-/// Renders each race of a finding with its SQL, its test and the command that repeats it, as `rowlock show` prints it.
-/// Each line ends with a newline.
+/// Renders each race of a finding with its SQL, its test and the command that repeats it, as
+/// `rowlock show` prints it. Each line ends with a newline.
 pub(super) fn long_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
     let races = finding.distinct_races();
     let bodies = Vec::from_iter(races.iter().map(|race| body(race, options)));
     paragraph(&title(finding), options.palette.strong, options) + "\n" + &bodies.join("\n")
 }
 
-/// Returns the sentences that say why a finding has no source line, what it assumes, and that it does not fail the scan.
+/// Returns those of the following remarks that apply to a finding: that its source lines are
+/// unknown because its search was cut short, that a caller's lock may prevent it, and that it does
+/// not fail the scan.
 pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let is_unfinished = finding.occurrence.blame.is_empty() && cut(finding.race).is_some();
     let is_tolerated = finding.level() == Level::Error && finding.status.is_success();
@@ -238,7 +251,8 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     sentences.into_iter().flatten().map(str::to_owned)
 }
 
-/// Returns a sentence for each thing that the scan has done to bring the race about, and that no test does.
+/// Explains how the race of a finding differs from what the tests do, for example that the scan has
+/// added rows or replaced values.
 fn basis(finding: &Finding<'_>) -> Vec<String> {
     let answers = &finding.occurrence.answers;
     let is_success = |answer: &String| answer.starts_with(['2', '3']);
@@ -283,8 +297,9 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
 }
 
-/// Says how the race came about, what the requests got under the labels that they have in a
-/// counterexample, and what they get in the closest serial run.
+/// Says how the scan has constructed the race, which status each request got when they ran
+/// concurrently, and which they get in the most similar run one after another. The requests have
+/// the same labels as in the listing of SQL statements, such as `request-1`.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
     let race = &finding.race.race;
     let answers = &finding.occurrence.answers;
@@ -293,7 +308,8 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
     if race.basis.has_call() {
         sentences.push(calls::answers(race, answers, serial));
     } else if race.basis.has_rival() {
-        // It is not sent twice, although there is only one route.
+        // The second request has the same route but other values. Naming the route twice keeps the
+        // sentence from saying that one request was sent twice.
         let routes = [&race.routes[..], &race.routes[..]].concat();
         sentences.extend(blame::answers(&routes, answers, serial));
     } else {
@@ -302,20 +318,25 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
     sentences.join(" ")
 }
 
-/// Returns whether only a status differs, which for a call is Rowlock's own code for its result.
+/// Returns whether the race has a direct call, and only a status is wrong. The status of a call is
+/// not an HTTP status, but Rowlock's internal code for how the call has ended.
 fn is_result_of_call(finding: &Finding<'_>) -> bool {
     let subjects = &finding.occurrence.finding.subjects;
     finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
 }
 
-/// Returns whether the judge's description of a finding quotes the status of a call, which means nothing to a user.
+/// Returns whether the `detail` text of a finding quotes the status of a direct call, as in
+/// `status 500`. That status is Rowlock's internal code for how the call has ended, so it means
+/// nothing to a user.
 fn quotes_status_of_call(finding: &Finding<'_>) -> bool {
     let answers = finding.occurrence.answers.iter();
     let mut ended = answers.zip(finding.race.race.basis.is_call);
     is_result_of_call(finding) || ended.any(|(answer, is_call)| is_call && answer == calls::CRASHED)
 }
 
-/// Describes a finding for a place that does not show its [`answers`].
+/// Returns the `detail` of a finding for the JSON format. If that text would quote Rowlock's
+/// internal status code for a direct call, it is replaced by the words of [`answers`] and
+/// [`difference`].
 pub(super) fn detail(finding: &Finding<'_>) -> String {
     if quotes_status_of_call(finding) {
         Vec::from_iter([answers(finding)].into_iter().chain(difference(finding))).join(" ")
@@ -324,7 +345,8 @@ pub(super) fn detail(finding: &Finding<'_>) -> String {
     }
 }
 
-/// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
+/// Says how the outcome differs from that of the requests run one after another. Returns `None` if
+/// that would only repeat the statuses that [`answers`] reports.
 pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     let occurrence = finding.occurrence;
     let has_status = occurrence.finding.subjects.contains(&Subject::Status);
@@ -338,13 +360,14 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
             return Some(format!("Unlike when they run one after another, {shown}."));
         }
         FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
-        // The answers have named the request that failed, and its route follows the label.
+        // The sentence before this one has named the request that failed, so its label is removed
+        // here. The text then starts with its route.
         FindingKind::Error | FindingKind::Failed => {
             let mut labels = LABELS.into_iter().flatten();
             let rest = labels.find_map(|label| text.strip_prefix(label)?.strip_prefix(": "));
             return Some(rest.unwrap_or(&text).to_owned());
         }
-        // These begin with the label of a request.
+        // These texts begin with a label such as `request-1`, which must not be capitalized.
         FindingKind::Stuck | FindingKind::Leak => {}
         _ => text
             .get_mut(..1)
@@ -354,7 +377,8 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     Some(text)
 }
 
-/// Describes what the other occurrences of a finding add.
+/// A finding is shown with one of its races. Returns the lines that name what its other races add:
+/// further routes (`also in`), and further wrong tables or responses (`also affects`).
 pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
     let races = finding.other_races();
     let subjects = finding.other_subjects();
@@ -373,8 +397,8 @@ pub(super) fn some_of(names: &[String], is_verbose: bool) -> String {
     }
 }
 
-/// Returns a title with [some](some_of) names in one line, or in verbose mode with an indented line for each of
-/// several names. The result is empty if there are no names.
+/// Returns a title with [some](some_of) names in one line, or in verbose mode with an indented line
+/// for each of several names. The result is empty if there are no names.
 pub(super) fn titled_list(title: &str, names: &[String], is_verbose: bool) -> Vec<String> {
     match names {
         [] => Vec::new(),

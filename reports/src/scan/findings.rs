@@ -1,4 +1,5 @@
-//! Groups the occurrences of a scan into findings, and ranks them.
+//! Groups the violations that the races of a scan have shown into the findings of the report, and
+//! ranks those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,25 +28,34 @@ impl Race {
     }
 }
 
-/// The occurrences with one [`FindingKey`], and those at other lines that follow from the same stale reads.
+/// One entry of a scan's report. It combines the violations (*occurrences*) of all races that have
+/// the same [`FindingKey`], which is usually a rule and a source line. It also includes the
+/// violations at other lines that follow from the same stale reads.
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
-    /// The race of `occurrence`.
+    /// The race that has shown `occurrence`.
     pub race: &'a RaceReport,
-    /// The occurrence that is shown.
+    /// The one violation of this finding that the report shows in detail.
     pub occurrence: &'a Occurrence,
-    /// The remaining ones, each with its race.
+    /// The other violations of this finding, each with the race that has shown it.
     pub others: Vec<(&'a RaceReport, &'a Occurrence)>,
-    /// The status that it gives the scan unless it is accepted. It is `Pass` if it does not fail.
+    /// The status that this finding gives the scan unless it is accepted. It is `Pass` if the
+    /// finding does not fail the scan.
     pub status: Status,
-    /// Its number in the index, from 1. The note and accepted findings have none.
+    /// The number of the finding in the list at the end of the report, starting at 1. Accepted
+    /// findings and the note on races in libraries have none.
     pub number: Option<usize>,
 }
 
 impl<'a> Finding<'a> {
-    /// Chooses the occurrence of the worst kind that a reader learns most from, and among equals the first.
-    /// A violation with a rival leads if it has wrong rows that the others lack: two different values that
-    /// both get through matter more than a repetition.
+    /// Combines violations into a finding, and chooses the one to show in detail. Returns `None` if
+    /// `all` is empty.
+    ///
+    /// The most severe kind is chosen. Ties go to the violation that is most useful to a reader,
+    /// such as one with known source lines and a verified fix, and then to the first. As an
+    /// exception, a violation in a race against a copy with other values comes first if it has a
+    /// wrong table that no other race has. For example, two users who both redeem one invitation
+    /// matter more than one user who redeems it twice.
     pub(super) fn new(
         mut all: Vec<(&'a RaceReport, &'a Occurrence)>,
         fail_on: FailOn,
@@ -97,18 +107,20 @@ impl<'a> Finding<'a> {
         self.occurrence.report.as_ref()?.fixes.as_ref()
     }
 
-    /// Returns the answers of the closest serial run. They are empty if they are unknown.
+    /// Returns the statuses that the requests get in the most similar run in which they run one
+    /// after another. The slice is empty if they are unknown.
     pub(super) fn serial_answers(&self) -> &'a [String] {
         self.violation()
             .map_or(&[], |violation| &violation.serial_answers)
     }
 
-    /// Returns its level.
+    /// Returns whether the finding is an error, or the note that collects the races in libraries.
     pub fn level(&self) -> Level {
         self.occurrence.level()
     }
 
-    /// Returns its rule. The note has none, because it collects races of all rules.
+    /// Returns the rule of the finding, such as `check-then-insert`. The note on races in libraries
+    /// has none, because it collects races of all rules.
     pub fn rule(&self) -> Option<Rule> {
         (self.level() != Level::Note).then_some(self.occurrence.site.rule)
     }
@@ -118,7 +130,8 @@ impl<'a> Finding<'a> {
         self.occurrence.site.line()
     }
 
-    /// Returns all its occurrences with their races, starting with the one that is shown.
+    /// Returns all violations of this finding, each with its race, starting with the one that the
+    /// report shows in detail.
     pub fn occurrences(&self) -> impl Iterator<Item = (&'a RaceReport, &'a Occurrence)> {
         std::iter::once((self.race, self.occurrence)).chain(self.others.iter().copied())
     }
@@ -130,7 +143,8 @@ impl<'a> Finding<'a> {
             .collect()
     }
 
-    /// Returns the tables of its reported statements.
+    /// Returns the tables used by the statements at which the violations of this finding are
+    /// reported.
     pub(super) fn tables(&self) -> BTreeSet<&'a str> {
         self.occurrences()
             .filter_map(|(_, found)| found.site.table.as_deref())
@@ -156,7 +170,8 @@ impl<'a> Finding<'a> {
             .any(|frame| !is_installed(frame))
     }
 
-    /// Returns the table in which its races differ from the serial runs, if they differ in nothing else.
+    /// Returns a table if it is the only thing that is wrong in all races of this finding. Returns
+    /// `None` if another table or a response is wrong too.
     pub(super) fn sole_table(&self) -> Option<&'a str> {
         let subjects = self
             .occurrences()
@@ -166,12 +181,14 @@ impl<'a> Finding<'a> {
         tables.all(|table| table == Some(first)).then_some(first)
     }
 
-    /// Divides it into one part for each pair of a check and an act. The part that is shown comes first.
+    /// Divides the finding into one part for each distinct pair of a stale read and the statement
+    /// that relied on it. The part that the report shows in detail comes first.
     pub(super) fn distinct_races(&self) -> Vec<Finding<'a>> {
         self.divide(Occurrence::identity)
     }
 
-    /// Divides it into one part for each rule and line. The part that is shown comes first.
+    /// Divides the finding into one part for each rule and source line. The part that the report
+    /// shows in detail comes first.
     pub(super) fn distinct_lines(&self) -> Vec<Finding<'a>> {
         self.divide(Occurrence::key)
     }
@@ -180,7 +197,8 @@ impl<'a> Finding<'a> {
         let mut parts: Vec<Finding<'a>> = Vec::new();
         for (race, occurrence) in self.occurrences() {
             let own = key(occurrence, &race.race);
-            // Without a check, nothing shows that an occurrence is another race.
+            // If the statements at fault are unknown, nothing shows that this violation is a
+            // separate race, so it joins the first part.
             let is_same = |part: &&mut Finding<'a>| {
                 occurrence.blame.is_empty() || key(part.occurrence, &part.race.race) == own
             };
@@ -197,14 +215,16 @@ impl<'a> Finding<'a> {
         parts
     }
 
-    /// Returns whether, in any of its races, the table that the check has read ends up wrong.
+    /// Returns whether, in any race of this finding, the table that the stale query has read ends
+    /// up with wrong rows.
     pub(super) fn is_checked_table_wrong(&self) -> bool {
         self.occurrences()
             .any(|(_, found)| found.is_checked_table_wrong)
     }
 
-    /// Returns its position in a report. Among the errors that fail, those come first in which the checked
-    /// table ends up wrong, because they are the most likely to do harm.
+    /// Returns the key by which findings are sorted in a report. Errors that fail the scan come
+    /// first. Among them, those come first in which the table that the stale query has read ends up
+    /// wrong, because they are the most likely to do harm.
     fn rank(&self) -> (Level, bool, bool, FindingKind, FindingKey) {
         (
             self.level(),
@@ -215,8 +235,9 @@ impl<'a> Finding<'a> {
         )
     }
 
-    /// Returns the file and the line at which a CI service shows it: its reported line, or else the file with
-    /// which pytest starts the name of a test.
+    /// Returns the file and the line at which a CI service shows the finding. If its source line is
+    /// unknown, returns only the file of its test, taken from a pytest name such as
+    /// `test_shop.py::test_buy`.
     pub(super) fn location(&self) -> Option<(&'a str, Option<usize>)> {
         match self.line() {
             Some(frame) => Some((&frame.path, Some(frame.line as usize))),
@@ -228,14 +249,15 @@ impl<'a> Finding<'a> {
     pub(super) fn headline(&self) -> String {
         let race = &self.race.race;
         let mut outcome = self.occurrence.finding.clone();
-        // A call has no page.
+        // A direct call has no HTTP status, so its headline must not speak of an error page.
         if race.basis.has_call() {
             outcome.subjects.remove(&Subject::Status);
         }
         format!("{}, in {}", headline(&outcome, &race.routes), race.name())
     }
 
-    /// Returns the entries of a baseline that together accept it. That of the shown occurrence comes first.
+    /// Returns the entries of a baseline file that together accept this finding. The entry for the
+    /// violation that the report shows in detail comes first.
     pub(super) fn entries(&self) -> Vec<Entry> {
         if self.line().is_none() {
             let all = self.occurrences();
@@ -245,7 +267,8 @@ impl<'a> Finding<'a> {
         self.distinct_lines().iter().filter_map(entry).collect()
     }
 
-    /// Returns the names of the races with another route that show it, in alphabetical order.
+    /// Returns the names of this finding's other races that involve a route which the race shown in
+    /// detail does not have, in alphabetical order.
     pub(super) fn other_races(&self) -> Vec<String> {
         let shown = &self.race.race.routes;
         let races = self.others.iter().map(|(other, _)| &other.race);
@@ -253,7 +276,8 @@ impl<'a> Finding<'a> {
         Vec::from_iter(BTreeSet::from_iter(races.map(Race::name)))
     }
 
-    /// Returns the subjects that only the other occurrences have.
+    /// Returns the tables, columns and parts of responses that are wrong in other races of this
+    /// finding, but not in the race that is shown in detail.
     pub(super) fn other_subjects(&self) -> Vec<String> {
         let shown = &self.occurrence.finding.subjects;
         let others = self
@@ -264,7 +288,9 @@ impl<'a> Finding<'a> {
         others.into_iter().map(ToString::to_string).collect()
     }
 
-    /// Says whether a real server has shown it.
+    /// Returns a remark on whether a real database server has confirmed the finding, and the status
+    /// that sets the remark's color. Without a confirmation, it only names the server or simulator
+    /// on which it was found.
     pub(super) fn confirmation(&self) -> Option<(String, Status)> {
         match &self.occurrence.report.as_ref()?.confirmation {
             Some(confirmation) => Some((confirmation.message(), confirmation.status())),
@@ -276,9 +302,13 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// Returns an occurrence with a check that accounts for one without, as [`Violation::supersedes`] does
-/// within one race. A race that is cut short may not have come to look for the check. A race in a library
-/// accounts for none, because the unknown lines may be those of the project.
+/// For a violation whose statements at fault are unknown, looks for another violation that has
+/// known statements and is probably the same bug. The two are then reported as one finding. This is
+/// similar to [`Violation::supersedes`], which works within one search.
+///
+/// The other violation comes from the same race, or, if this race was cut short before it could
+/// locate the statements, from another race of the same routes. A violation in a library never
+/// qualifies, because the unknown lines may be in the project.
 fn explanation<'a>(
     scan: &'a ScanReport,
     race: &'a RaceReport,
@@ -288,7 +318,8 @@ fn explanation<'a>(
         return None;
     }
     let own = &unexplained.finding;
-    // Another order of the same race can spoil a further column, such as one of a table of versions.
+    // Another order of the same race can leave one more column of the same tables wrong, such as a
+    // version number.
     let narrower = race.occurrences.iter().filter(|other| {
         let tables = other.finding.tables();
         own.covers(&other.finding) && !tables.is_empty() && tables == own.tables()
@@ -303,28 +334,32 @@ fn explanation<'a>(
         .find(|other| other.level() == Level::Error && !other.blame.is_empty())
 }
 
-/// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.
+/// A scan as it is reported. In each list, findings of equal rank are ordered by their line or
+/// route.
 #[derive(Clone, Debug)]
 pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
-    /// The findings that are not accepted: the errors in the order of their numbers, and then the note.
+    /// The findings that are not accepted: the errors in the order of their numbers, and then the
+    /// note that collects the races in libraries.
     pub new: Vec<Finding<'a>>,
     /// The findings that a comment or the baseline accepts.
     pub accepted: Vec<Finding<'a>>,
-    /// The number of entries of the baseline that match no occurrence.
+    /// The number of entries in the baseline file that match no violation of this scan.
     pub unmatched: usize,
     /// Whether the user has stopped the scan.
     pub is_interrupted: bool,
     /// The command with which the user starts Rowlock, such as `npx rowlock`.
     pub program: String,
-    /// The options that `rowlock accept` needs to find the baseline of this scan, each after a space.
+    /// The options that `rowlock accept` needs to find the baseline of this scan, each after a
+    /// space.
     pub accept_options: String,
 }
 
 impl<'a> Findings<'a> {
-    /// Groups the occurrences of a scan into one finding for each rule and line, and joins the findings
-    /// that follow from one stale read. Lines are accepted before that, so accepting one does not hide another.
+    /// Groups the violations of a scan into one finding for each rule and source line, and then
+    /// merges the findings that follow from one stale read. Comments and the baseline are applied
+    /// before that merge, so accepting one line does not hide another.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
         let mut groups: BTreeMap<FindingKey, Vec<_>> = BTreeMap::new();
         let mut found = Vec::new();
@@ -400,12 +435,14 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Returns how many distinct requests were raced against themselves, and how many should have been.
+    /// Returns how many distinct requests were raced against themselves, and how many should have
+    /// been.
     pub(super) fn raced_requests(&self) -> (usize, usize) {
         self.repeated(false)
     }
 
-    /// Returns the same for the direct calls.
+    /// Returns how many distinct direct calls of functions were raced against themselves, and how
+    /// many should have been.
     pub(super) fn raced_calls(&self) -> (usize, usize) {
         self.repeated(true)
     }
@@ -421,8 +458,8 @@ impl<'a> Findings<'a> {
         )
     }
 
-    /// Returns whether more than half of the requests were never raced against themselves. Direct calls
-    /// count only if there is no request, since many of them merely prepare a test.
+    /// Returns whether more than half of the requests were never raced against themselves. Direct
+    /// calls count only if there is no request, since many of them merely prepare a test.
     pub(super) fn is_mostly_skipped(&self) -> bool {
         let (raced, all) = match self.raced_requests() {
             (_, 0) => self.raced_calls(),
@@ -431,15 +468,18 @@ impl<'a> Findings<'a> {
         2 * raced < all
     }
 
-    /// Returns whether the absence of findings says enough for the scan to pass.
+    /// Returns whether enough races have run for a scan without findings to pass, instead of being
+    /// inconclusive.
     fn has_raced_enough(&self) -> bool {
         let scan = self.scan;
         let Some(change) = &scan.change else {
             let has_finished = self.raced().any(|race| cut(race).is_none());
             return !self.is_mostly_skipped() && (has_finished || self.is_empty_shard());
         };
-        // A change may affect no request, or more than the budget allows. Neither is a fault of its author.
-        // Nor is a direct call that the scan does not race, such as that of a function whose callers hold a lock.
+        // A pull request may affect no request, or more requests than the time budget allows. Its
+        // author is not at fault in either case, so such races do not count as skipped. Neither
+        // does a direct call that the scan does not race, such as that of a function whose callers
+        // hold a lock.
         let is_excused = |race: &RaceReport| match skip(race) {
             Some(Reason::Obstacle { .. }) => race.race.basis.has_call() && scan.writing > 0,
             reason => reason.is_some_and(Reason::is_external),
@@ -453,8 +493,8 @@ impl<'a> Findings<'a> {
         has_seen_writes && change.undecided.is_empty() && skipped.len() <= raced.len()
     }
 
-    /// Returns whether every request that writes has failed in its test, so that only the code that
-    /// refuses requests can have been raced.
+    /// Returns whether every request that writes got an error status in its test. The scan can then
+    /// have raced only the code that rejects requests.
     pub(super) fn has_only_failures(&self) -> bool {
         self.scan.writing > 0 && self.scan.failed_writing == self.scan.writing
     }
@@ -464,7 +504,8 @@ impl<'a> Findings<'a> {
         self.scan.distinct + self.scan.distinct_calls > 0 && self.scan.races.is_empty()
     }
 
-    /// Returns whether a race was skipped or cut short only because of the machine on which the scan ran.
+    /// Returns whether a race was skipped or cut short only because of a restriction of this
+    /// machine, such as forbidden user namespaces.
     pub(super) fn is_limited_by_machine(&self) -> bool {
         let mut reasons = self
             .scan
@@ -485,7 +526,8 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// Returns why the requests of a race have never run concurrently, if so.
+/// Returns why a race was skipped. That includes a race that was cut short before its first
+/// concurrent run. Returns `None` if the requests have run concurrently.
 pub(super) fn skip(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
         Coverage::Skipped(reason) => Some(reason),
@@ -494,7 +536,8 @@ pub(super) fn skip(race: &RaceReport) -> Option<&Reason> {
     }
 }
 
-/// Returns why only some orders of a race have run, if so.
+/// Returns why the search of a race has tried only some of the orders of statements. Returns `None`
+/// if the search was complete, or if it never began.
 pub(super) fn cut(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
         Coverage::CutShort(reason) if skip(race).is_none() => Some(reason),
@@ -505,7 +548,8 @@ pub(super) fn cut(race: &RaceReport) -> Option<&Reason> {
 /// Returns the words that introduce the finding of a race between `routes`.
 fn headline(outcome: &rowlock_model::finding::Finding, routes: &[String]) -> &'static str {
     match (outcome.kind, routes) {
-        // Each has done its own work once, but one should have stopped the other.
+        // "Done twice" would be wrong for two different routes. Each request has done its own work
+        // once, but one should have prevented the other, as with paying and canceling an order.
         (FindingKind::Twice, [first, second]) if first != second => "Both went through",
         _ => finding::headline(outcome),
     }

@@ -21,12 +21,14 @@ use crate::real::ConfirmationReport;
 use crate::site::Rule;
 use crate::status::Status;
 
-/// Returns the rule of a finding for tools, which need one for the note too.
+/// Returns the rule of a finding for JSON and SARIF. These need a rule even for the note that
+/// collects the races in libraries, which gets `library`.
 fn rule_name(finding: &Finding<'_>) -> &'static str {
     finding.rule().map_or("library", Rule::name)
 }
 
-/// Renders a finding for a reader in CI, who has no saved report from which to get the command that repeats it.
+/// Renders the short form of a finding, followed by the command that repeats its race. A reader in
+/// CI has no saved report, and so cannot get that command from `rowlock show`.
 fn embedded_text(finding: &Finding<'_>) -> String {
     let text = describe::short_form(finding, &embedded());
     format!("{text}repeat it: {}", finding.race.race.command)
@@ -72,7 +74,8 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
     new.chain(gaps(findings)).collect()
 }
 
-/// Renders a SARIF log with a result for each new finding, as one line. `version` is that of Rowlock.
+/// Renders a SARIF log with a result for each new finding, as one line. `version` is that of
+/// Rowlock.
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
         let annotation = annotation(finding);
@@ -174,11 +177,13 @@ struct FindingObject<'a> {
     verdict: &'static str,
     #[serde(flatten)]
     keys: FindingKeys,
-    /// The further entries of a baseline that a finding without a source line needs.
+    /// The entries of a baseline file that are needed to accept the finding in addition to its
+    /// `key`. There can be some if the finding has several source lines, or none.
     other_keys: BTreeSet<String>,
     fails: bool,
     tables: BTreeSet<&'a str>,
-    /// The number of distinct pairs of a check and an act.
+    /// The number of distinct races that the finding combines. Each is a different pair of a stale
+    /// read and the statement that relied on it.
     races: usize,
     routes: &'a [String],
     #[serde(flatten)]

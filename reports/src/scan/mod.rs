@@ -1,4 +1,10 @@
 //! The results of `rowlock scan`, and their renderers.
+//!
+//! A scan takes two requests that a test suite has sent, and runs them concurrently in different
+//! orders of their SQL statements. Such an experiment is a *race*, whether or not it finds a bug. A
+//! function that a test calls directly (a *direct call*) is raced like a request. A wrong result of
+//! one race is an [`Occurrence`], and the occurrences that point at the same source line are
+//! reported together as a [`Finding`].
 
 mod basis;
 mod calls;
@@ -43,43 +49,53 @@ const LABELS: [[&str; 2]; 2] = [["request-1", "call-1"], ["request-2", "call-2"]
 pub struct ScanReport {
     /// The number of tests that have sent a request.
     pub tests: usize,
-    /// The number of selected tests whose races have not all been planned, and the reason, if there are any.
+    /// The number of tests that had to run again to be raced, but were not recorded completely, and
+    /// the reason, such as the time limit. It is `None` if there are no such tests.
     pub unreached_tests: Option<(usize, Reason)>,
-    /// The comparison with the base, if this is a scan of a change.
+    /// In a scan of a pull request (`--since`), the comparison with the commit on which the pull
+    /// request is based.
     pub change: Option<ChangeReport>,
-    /// The number of recorded direct calls. They count as requests only in `alike`.
+    /// The number of recorded direct calls, in which a test calls a function of the application
+    /// without HTTP. The counts of requests below exclude these calls, except for `alike`.
     pub calls: usize,
-    /// The number of writing calls that differ in their function or in the shapes of their statements.
+    /// The number of distinct direct calls that write. Two calls are distinct if they call
+    /// different functions, or if their statements differ in more than their values.
     pub distinct_calls: usize,
     /// The number of recorded requests.
     pub requests: usize,
-    /// The number of those that got an error status, or no response.
+    /// The number of recorded requests that got an error status, or no response.
     pub failed: usize,
     /// The number of requests that write.
     pub writing: usize,
-    /// The number of those that got an error status, or no response.
+    /// The number of writing requests that got an error status, or no response.
     pub failed_writing: usize,
-    /// The number of writing requests that differ in their route or in the shapes of their statements.
+    /// The number of distinct requests that write. Two requests are distinct if they have different
+    /// routes, or if their statements differ in more than their values.
     pub distinct: usize,
-    /// The number of those that were not raced against themselves because an earlier one is like them.
+    /// The number of writing requests and calls that were not raced against a copy of themselves,
+    /// because an earlier one has the same route and similar statements.
     pub alike: usize,
-    /// The routes of actions, such as `POST /orders`, whose every request got an error status or no
-    /// response. Pages and ignored routes are left out.
+    /// The routes, such as `POST /orders`, for which every request got an error status or no
+    /// response. `GET`, `HEAD` and `OPTIONS` requests and ignored routes are not listed.
     pub failed_routes: Vec<String>,
-    /// Whether it covers only one shard.
+    /// Whether the scan has run only one part of the races, because of `--shard`.
     pub is_shard: bool,
-    /// The races, in the order of the tests. Those of other shards and of ignored routes are left out.
+    /// The races, in the order of the tests. Those of other shards and of ignored routes are left
+    /// out.
     pub races: Vec<RaceReport>,
     /// The cost of the recording and of all races, even those that have no report.
     pub cost: Cost,
-    /// The runs of the races in `cost`, by the [name](Basis::name) of their basis. Probes are left out.
+    /// The number of runs for each type of race, by the [name](Basis::name) of that type, such as
+    /// `plain` or `limit`. Unlike `cost`, this excludes the preliminary runs that only look for
+    /// further races to try.
     pub runs_by_basis: BTreeMap<&'static str, u64>,
     /// Remarks on how the races were run, such as the absence of a server.
     pub notes: Vec<String>,
-    /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
-    /// Such a scan does not pass.
+    /// Why requests may be missing, such as a failure of the traffic command, followed by its
+    /// output. Such a scan does not pass.
     pub problem: Option<String>,
-    /// The text that follows the two dashes of each option for the user, which is `rowlock-` in a test runner.
+    /// The prefix of Rowlock's options in messages. It is `rowlock-` if the scan runs under a test
+    /// runner, where `--max-time` is spelled `--rowlock-max-time`, and is otherwise empty.
     pub option_prefix: &'static str,
 }
 
@@ -88,9 +104,11 @@ pub struct ScanReport {
 pub struct Cost {
     /// The number of runs, including the serial ones and those for confirmations and fixes.
     pub all_runs: u64,
-    /// The number of those that have looked for a limit.
+    /// How many of `all_runs` have looked for a limit of the application, such as a quota, by
+    /// repeating a request.
     pub probe_runs: u64,
-    /// The number of those that have tried whether a rival is worth a race.
+    /// How many of `all_runs` have tested whether a request should be raced against a copy with
+    /// other values, as from a second user.
     pub rival_probe_runs: u64,
     /// How often the command of the application's server was started.
     pub server_starts: u64,
@@ -108,27 +126,32 @@ impl AddAssign for Cost {
 /// Two concurrent requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Race {
-    /// The method and the route of each, such as `POST /orders/{id}/refund`. There is only one if a
-    /// request races against a copy of itself.
+    /// The method and the route of each request, such as `POST /orders/{id}/refund`, or
+    /// `call shop.bill` for a direct call of a function. There is only one entry if a request races
+    /// against a copy of itself.
     pub routes: Vec<String>,
-    /// Identifies the routes together with the kinds of their writes. Races that are alike share it.
+    /// A hash of the routes and of the kinds of their writes. Races between similar requests have
+    /// the same hash, so that the report counts them once.
     pub identity: u64,
-    /// How it came about.
+    /// Where the second request and the initial rows of the race come from.
     pub basis: Basis,
-    /// The name of the test that has sent them.
+    /// The name of the test that has sent the requests.
     pub test: String,
     /// The command line that repeats this race alone.
     pub command: String,
 }
 
 impl Race {
-    /// Returns whether it races a request, or a call if `is_call` is set, against an exact copy, from the
-    /// rows of its test.
+    /// Returns whether this race runs a request against an exact copy of itself, starting from the
+    /// rows that it had in its test. `is_call` selects whether that must be a direct call of a
+    /// function or an HTTP request.
     fn repeats(&self, is_call: bool) -> bool {
         self.routes.len() == 1 && self.basis.is_repetition() && self.basis.has_call() == is_call
     }
 
-    /// Returns what the user can do about a reason for which it was not completed, as [`Reason::remedy`] does.
+    /// Returns what the user can do about the `reason` for which this race was skipped or cut
+    /// short. This is [`Reason::remedy`], except for a more specific remedy for two requests of one
+    /// test.
     fn remedy(&self, reason: &Reason, prefix: &str) -> String {
         match reason {
             Reason::Departed(_) if self.basis.opponent == Opponent::SameTest => {
@@ -146,15 +169,16 @@ impl Race {
 pub struct RaceReport {
     /// The requests.
     pub race: Race,
-    /// The violations that differ in their kind, their subjects or their blame.
+    /// The distinct violations that the race has shown. Any two differ in their kind, in the tables
+    /// or responses that are wrong, or in the statements that are at fault.
     pub occurrences: Vec<Occurrence>,
-    /// How far the search has come.
+    /// Whether the search was complete, cut short or skipped.
     pub coverage: Coverage,
     /// The server, such as `PostgreSQL 18.1` or `simulated PostgreSQL 18`, unless none was used.
     pub server: Option<String>,
     /// The number of concurrent runs.
     pub runs: u64,
-    /// All that it has taken.
+    /// The total work for this race, including its serial runs and the trials of fixes.
     pub cost: Cost,
 }
 
@@ -171,12 +195,14 @@ impl RaceReport {
         }
     }
 
-    /// Returns whether it has an error that is not accepted.
+    /// Returns whether the race has shown an error that neither a comment nor the baseline accepts.
     pub fn has_new_finding(&self) -> bool {
         self.occurrences.iter().any(Occurrence::is_new_error)
     }
 
-    /// Adds those occurrences of an earlier report on the same race that tell more than its own.
+    /// Merges in the violations that an earlier search of the same race has found. An earlier
+    /// violation is dropped if this report already has one for the same statements, of the same
+    /// kind, and with at least the same wrong tables and responses.
     pub fn keep_occurrences(&mut self, earlier: Vec<Occurrence>) {
         for occurrence in earlier {
             let identity = occurrence.identity(&self.race);
@@ -193,46 +219,61 @@ impl RaceReport {
 /// How far the search of a race has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Coverage {
-    /// It has covered every order of statements in which one request is interrupted at most once.
+    /// The search has covered every order of statements in which one request is interrupted at most
+    /// once.
     Complete,
-    /// It has covered only some of them, for this reason.
+    /// The search has covered only some of the orders of statements, for this reason.
     CutShort(Reason),
     /// The requests were not raced, for this reason.
     Skipped(Reason),
 }
 
-/// A violation in one race.
+/// A violation in one race: a result that the two requests cannot give one after another.
 #[derive(Clone, Debug)]
 pub struct Occurrence {
-    /// The kind and the subjects that distinguish it from the other violations.
+    /// The kind of the violation, such as a lost update, and the tables, columns or parts of
+    /// responses that are wrong.
     pub finding: finding::Finding,
-    /// Its checks and acts, if they are known.
+    /// The pairs of statements that are at fault, if they are known. Each pair has a *check*, the
+    /// read whose result went stale, and an *act*, the statement that relied on that result.
     pub blame: Vec<Blame>,
-    /// Its rule, and the line at which it is reported.
+    /// The rule of the violation, such as `check-then-insert`, and the source line at which it is
+    /// reported.
     pub site: Site,
-    /// The index of the request that makes the first check, if that is known.
+    /// The index (0 or 1) of the request whose read went stale, if that is known. With several
+    /// stale reads, this refers to the first pair in `blame`.
     pub checker: Option<usize>,
-    /// The text of the first check, if that is a statement.
+    /// The SQL of the read that went stale, taken from the first pair in `blame`. It is `None` if
+    /// no such statement is known.
     pub check_sql: Option<String>,
-    /// Whether it is a race of a direct call that the function's real caller may prevent with a lock.
+    /// Whether the race is between direct calls of a function, and may be impossible in production
+    /// because the function's real caller holds a lock. The scan calls the function without one.
     pub assumes_caller: bool,
-    /// Whether the project's check has read a table that ends up wrong. Without a check, any query of the race counts.
+    /// Whether a table that ends up wrong is one that the stale query has read, provided that this
+    /// query is not in a library. If the stale query is unknown, any query of the race counts. Such
+    /// violations are the most likely to do harm, so they are listed first.
     pub is_checked_table_wrong: bool,
-    /// One difference from the serial orders, as a clause.
+    /// One way in which the result differs from that of the requests run one after another, as a
+    /// clause such as `shop_order has 1 row too many`.
     pub message: String,
-    /// All differences from the serial orders, in one sentence.
+    /// All ways in which the result differs from that of the requests run one after another, in one
+    /// sentence.
     pub detail: String,
-    /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
-    /// its status and the target of a redirect, such as `302 /orders/*`. Never a body or a cookie.
+    /// The answer that each of the two requests got in the concurrent run, in the order of the
+    /// routes: its status and the target of a redirect, such as `302 /orders/*`. Never a body or a
+    /// cookie.
     pub answers: Vec<String>,
-    /// The counterexample with its confirmation and its fixes. An accepted occurrence has none.
+    /// The run that shows the violation, with its confirmation on a real server and its fixes. It
+    /// is `None` if a comment or the baseline accepts the violation.
     pub report: Option<CaseReport>,
 }
 
-/// The key by which occurrences are grouped and accepted. A finding has several if they follow from one read.
+/// The key by which the violations of different races are grouped into one finding of the report,
+/// and by which they are accepted. A finding has several keys if one stale read leads to violations
+/// at several lines.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKey {
-    /// The file, the number and the rule of a line of the project.
+    /// The file and the line number in the project at which the races are reported, and their rule.
     Line(String, u32, Rule),
     /// The routes and the rule of races whose lines are unknown.
     Routes(BTreeSet<String>, Rule),
@@ -240,22 +281,29 @@ pub enum FindingKey {
     Library,
 }
 
-/// The key that the occurrences of the same statements share. One finding can have several.
+/// The key by which a finding is divided into distinct races: violations have the same key if the
+/// same statements are at fault. For example, a helper that serves three tables is one reported
+/// line, but has three such keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identity {
-    /// The checks, their tables and the acts, and whether a check has missed a new row. Code that creates
-    /// or updates has two races on the same lines, and a lock on the row closes only one of them.
+    /// The stale reads, their tables and the statements that relied on them, and whether a read has
+    /// missed a newly inserted row. The flag is needed because code that either creates or updates
+    /// a row has two races on the same lines, and a lock on the row prevents only one of them.
     Blamed(blame::Identity, bool),
-    /// The routes and what has happened. Without a check, nothing shows that two routes share a cause.
+    /// The routes and the wrong result, for a violation whose statements at fault are unknown.
+    /// Without those statements, nothing shows that violations on two routes have the same cause.
     Unexplained(Vec<String>, finding::Finding),
 }
 
 impl Occurrence {
-    /// Describes a violation. The result has no report yet.
+    /// Creates the occurrence for a violation that a search has found. Its `report` is still
+    /// `None`.
     pub fn new(violation: &Violation, dialect: Dialect) -> Occurrence {
         let finding = violation.finding.clone();
         let finding = finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed));
-        // The subjects of a failure include the table that has refused a statement, whose rows can be right.
+        // The tables of a failed request include the one on which a statement got an error,
+        // although the rows of that table can be right. So only the tables with wrong rows count
+        // here.
         let wrong_tables: BTreeSet<String> = match finding.kind {
             FindingKind::Error => BTreeSet::new(),
             FindingKind::Failed => violation
@@ -291,7 +339,8 @@ impl Occurrence {
         }
     }
 
-    /// Returns the level of the finding to which it belongs.
+    /// Returns whether this violation is reported as an error, or only as a note because it lies
+    /// entirely in libraries.
     pub fn level(&self) -> Level {
         match self.site.owner {
             Owner::Library(_) => Level::Note,
@@ -299,18 +348,19 @@ impl Occurrence {
         }
     }
 
-    /// Returns whether it is an error that neither a comment nor the baseline accepts.
+    /// Returns whether this violation is an error that neither a comment nor the baseline accepts.
     pub fn is_new_error(&self) -> bool {
         self.level() == Level::Error && self.report.is_some()
     }
 
-    /// Returns the key of the finding to which it belongs.
+    /// Returns the key by which this violation is grouped with others into one finding. `race` is
+    /// the race that has shown it.
     pub fn key(&self, race: &Race) -> FindingKey {
         let rule = self.site.rule;
         match &self.site.owner {
             Owner::Project(frame) => FindingKey::Line(frame.path.clone(), frame.line, rule),
             Owner::Library(_) => FindingKey::Library,
-            // The route that makes the check has the bug, whichever other request exposes it.
+            // The route that makes the stale read has the bug, whichever other request exposes it.
             Owner::Unknown => match self.checker.and_then(|at| race.routes.get(at)) {
                 Some(route) => FindingKey::Routes([route.clone()].into(), rule),
                 None => FindingKey::Routes(race.routes.iter().cloned().collect(), rule),
@@ -327,7 +377,8 @@ impl Occurrence {
         }
     }
 
-    /// Returns whether a comment or the baseline accepts it.
+    /// Returns whether a `rowlock: ignore` comment or an entry of the baseline file accepts this
+    /// violation.
     pub fn is_accepted(&self, race: &Race, policy: &Policy) -> bool {
         self.is_line_accepted(policy) || policy.accepts(&self.race_entry(race))
     }
@@ -336,14 +387,16 @@ impl Occurrence {
         self.site.is_ignored() || policy.accepts_line(&self.site)
     }
 
-    /// Returns the entry of a baseline that accepts this race alone, with this outcome.
+    /// Returns the entry of a baseline file that accepts only this wrong result on the routes of
+    /// `race`, as opposed to every race at a source line.
     fn race_entry(&self, race: &Race) -> Entry {
         Entry::of_race(&self.finding, &self.blame, &race.routes)
     }
 }
 
-/// Returns whether a check outside the libraries has read a table. If no check is known, returns whether any
-/// statement has.
+/// Returns whether `table` was read by a query that went stale in the violation, and that is not in
+/// a library. If the stale queries are unknown, returns whether any statement of the run has
+/// searched `table`.
 fn is_checked(violation: &Violation, table: &str, dialect: Dialect) -> bool {
     if violation.has_cause() {
         let checks = violation.blame.iter().map(|pair| &pair.check);

@@ -1,12 +1,13 @@
 //! The reasons for which a race is skipped or cut short, and what the user can do about each.
 
-/// Why the search of a race has not been completed. The strings are clauses, and are meant for display
-/// only. Their further lines may quote the output of the application.
+/// Why the search of a race has not been completed. The strings are clauses, and are meant for
+/// display only. Their further lines may quote the output of the application.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The time budget of the scan was used up.
     OutOfTime,
-    /// The request was noted, but its test has failed or left it out when it ran again to be recorded.
+    /// The request was seen in the first run of the tests. But when its test ran again so that the
+    /// request could be recorded for a race, the test failed or did not send it.
     NotSentAgain,
     /// The user stopped the scan.
     Interrupted,
@@ -17,7 +18,8 @@ pub enum Reason {
         /// The action that would remove the obstacle, if there is one.
         remedy: Option<String>,
     },
-    /// This machine cannot run a request safely, although another could. The scan then does not pass.
+    /// This machine cannot run a request safely, although another machine could, as when it forbids
+    /// user namespaces. The scan then does not pass.
     Machine {
         /// What the application was denied.
         cause: String,
@@ -32,12 +34,12 @@ pub enum Reason {
     Unfinished(String),
     /// An error of Rowlock or of the database server ended the search, as described.
     Failed(String),
-    /// As described.
+    /// Any other reason, which the string describes.
     Other(String),
 }
 
 impl Reason {
-    /// Returns it as a clause.
+    /// Returns the reason as a clause that can follow "because".
     pub fn as_str(&self) -> &str {
         match self {
             Reason::OutOfTime => "the time limit of the scan was reached",
@@ -55,7 +57,7 @@ impl Reason {
         }
     }
 
-    /// Returns the name of its variant in the JSON format.
+    /// Returns the value of the key `cause` in the JSON format, such as `time-budget`.
     pub fn name(&self) -> &'static str {
         match self {
             Reason::OutOfTime => "time-budget",
@@ -69,13 +71,14 @@ impl Reason {
         }
     }
 
-    /// Returns whether the scan was stopped, so that the reason says nothing about the requests.
+    /// Returns whether the time limit or the user has stopped the scan. Such a reason does not
+    /// indicate any problem with the requests themselves.
     pub fn is_external(&self) -> bool {
         matches!(self, Reason::OutOfTime | Reason::Interrupted)
     }
 
-    /// Returns what the user can do to have the requests raced, as a clause in the imperative. `prefix` is
-    /// the [start of each option](super::ScanReport::option_prefix).
+    /// Returns what the user can do to have the requests raced, as a clause in the imperative.
+    /// `prefix` is the [start of each option](super::ScanReport::option_prefix).
     pub fn remedy(&self, prefix: &str) -> String {
         let budget = format!("--{prefix}max-time");
         let sharding = format!("divide the scan with --{prefix}shard");

@@ -16,9 +16,10 @@ pub struct SavedReport {
 #[derive(Clone, Debug, Deserialize)]
 pub struct SavedFinding {
     level: Level,
-    /// Its number in the index. The note has none.
+    /// The number of the finding in the scan's report, as `rowlock show N` takes it. The note on
+    /// races in libraries has none.
     pub number: Option<usize>,
-    /// Whether it has failed the scan.
+    /// Whether this finding has made the scan fail.
     pub fails: bool,
     /// Its long form, with the SQL, the test and the command that repeats the race.
     pub text: String,
@@ -38,7 +39,8 @@ struct Header {
     schema: u32,
     r#type: String,
     status: Option<String>,
-    /// Only the summary of a scan has this count.
+    /// The number of recorded requests. Only the summary of a scan has this key, which
+    /// distinguishes it from the summaries of other commands.
     requests: Option<u64>,
 }
 
@@ -46,7 +48,8 @@ impl SavedReport {
     /// Parses the output of [`formats::json`](super::formats::json).
     ///
     /// # Errors
-    /// Fails with a clause that describes the problem, if the text is not the complete report of a scan.
+    /// Fails with a clause that describes the problem, if the text is not the complete report of a
+    /// scan.
     pub fn parse(text: &str) -> Result<SavedReport, String> {
         let mut findings = Vec::new();
         let mut summaries = 0;
@@ -87,7 +90,7 @@ impl SavedReport {
             .filter(move |finding| finding.level == level)
     }
 
-    /// Returns the finding that has this number in the index.
+    /// Returns the finding that has this number in the list at the end of the scan's report.
     ///
     /// # Errors
     /// Fails with a clause that names the valid numbers, if there is no such finding.

@@ -15,19 +15,22 @@ use crate::status::Status;
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
-/// The number of errors that are printed with their source lines. The index lists all.
+/// The number of errors that are printed with their source lines. The list at the end of the report
+/// has all errors.
 const ERRORS_SHOWN: usize = 3;
-/// The number of errors that must differ only in one table for the report to suggest that it is a log.
+/// If at least this many errors affect nothing but the same table, the report suggests that the
+/// table may be a log that should be ignored.
 const ERRORS_IN_A_LOG: usize = 3;
-/// The most reasons that are listed for skipped races, and for those cut short, unless the mode is verbose.
+/// The most reasons that are listed for skipped races, and for those cut short, unless the mode is
+/// verbose.
 const REASONS_SHOWN: usize = 8;
 
 const CHECK_TRAFFIC: &str =
     "Check the credentials that the requests carry, and the rows that they need";
 const SEE_REASONS: &str = "See the reasons and remedies above.";
 
-/// Renders the first errors and the [`summary`]. In verbose mode, it renders every new finding in its long
-/// form instead, and lists the accepted ones.
+/// Renders the first errors and the [`summary`]. In verbose mode, it renders every new finding in
+/// its long form instead, and lists the accepted ones.
 pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let mut blocks = Vec::new();
     if options.verbose {
@@ -49,15 +52,17 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     blocks.join("\n")
 }
 
-/// Renders the line of the index that announces an error while the scan goes on. It has no number yet.
+/// Renders the line that announces an error as soon as it is found, while the scan is still
+/// running. It has the columns of the final list of findings, but no number yet.
 pub fn notice(race: &RaceReport, occurrence: &Occurrence) -> String {
     let finding = Finding::new(vec![(race, occurrence)], FailOn::Error);
     let columns = finding.iter().flat_map(describe::columns);
     format!("Found: {}", Vec::from_iter(columns).join("  "))
 }
 
-/// Renders what the scan has left out, the index of the new findings, and the verdict. The index is near
-/// the end, because a terminal shows that part. Each line ends with a newline.
+/// Renders the end of the report: what the scan has not covered, a list with one line for each new
+/// finding, and the verdict. The list is near the end, because that part stays visible in a
+/// terminal. Each line ends with a newline.
 pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let line = |text: String| paragraph(&text, Style::new(), options) + "\n";
     let style = findings.status().style(&options.palette);
@@ -77,8 +82,8 @@ pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
     blocks.join("\n")
 }
 
-/// Renders one line for each finding, in aligned columns. The lines are not wrapped, so that `grep` and
-/// editors find a whole finding.
+/// Renders one line for each finding, in aligned columns. The lines are not wrapped, so that `grep`
+/// and editors find a whole finding.
 fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
     let (notes, errors): (Vec<_>, Vec<_>) = findings
         .iter()
@@ -104,8 +109,9 @@ fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
     out
 }
 
-/// Suggests ignoring each table that is the only difference in several errors. A table that their checks
-/// read is not a log, and ignoring it would hide lost updates.
+/// Suggests ignoring each table that is the only thing wrong in several errors, since it may be a
+/// log. An error does not count if its stale query has read that table. Such a table is not a log,
+/// and ignoring it would hide lost updates.
 pub(super) fn log_hints(findings: &Findings<'_>) -> impl Iterator<Item = String> {
     let mut errors: BTreeMap<&str, usize> = BTreeMap::new();
     for table in findings
@@ -220,7 +226,8 @@ fn cost(scan: &ScanReport) -> String {
 pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
     let mut lines = Vec::new();
-    // These help to judge a scan that has found nothing, and would only distract from errors.
+    // These counts help to judge a scan that has found nothing, and would only distract from
+    // errors.
     if is_verbose || findings.of_level(Level::Error).next().is_none() {
         lines.push(recorded(scan));
     }
@@ -289,13 +296,16 @@ fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
     titled_list(&title, &routes, is_verbose)
 }
 
-/// Returns whether a request has not raced against itself because the scan has not come to it.
+/// Returns whether this is the race of a request against a copy of itself, and was skipped for the
+/// same reason for which some tests were not reached, such as the time limit. The summary counts
+/// such races under "Not reached" instead of "Skipped".
 fn is_unreached(scan: &ScanReport, race: &RaceReport) -> bool {
     let mut reasons = scan.unreached_tests.iter().map(|(_, reason)| reason);
     race.race.basis.is_repetition() && reasons.any(|reason| skip(race) == Some(reason))
 }
 
-/// Returns the lines that count the tests and the requests that the scan has not come to.
+/// Returns the lines that count the tests which the scan could not race completely, and say why,
+/// which races are missing as a result, and what to do. There are none if all tests were reached.
 fn unreached(scan: &ScanReport) -> Vec<String> {
     let Some((tests, reason)) = &scan.unreached_tests else {
         return Vec::new();
@@ -328,8 +338,9 @@ fn unreached(scan: &ScanReport) -> Vec<String> {
     ]
 }
 
-/// Counts the races that have a reason, and lists the reasons, the most frequent first. `qualifier` follows
-/// the number of `races`.
+/// Returns the section of the summary on skipped or on unfinished races. Its heading has the form
+/// `Skipped: 2 of 6 races`, followed by `qualifier`. It counts the `races` for which `reason`
+/// returns a reason. Below it are the reasons, the most frequent first, with their remedies.
 fn reasons(
     (title, qualifier): (&str, &str),
     races: &[&RaceReport],
@@ -358,7 +369,8 @@ fn reasons(
         REASONS_SHOWN
     };
     let rest = groups.split_off(shown.min(groups.len()));
-    // Reasons that have the same remedy stand together, and it follows the last of them.
+    // Reasons that have the same remedy are listed together, and that remedy is printed once after
+    // them.
     let remedies = Vec::from_iter(groups.iter().map(remedy));
     groups.sort_by_key(|group| remedies.iter().position(|other| *other == remedy(group)));
     for alike in groups.chunk_by(|a, b| remedy(a) == remedy(b)) {
@@ -441,8 +453,8 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
     format!("{caveat}{listed}{result}")
 }
 
-/// Counts the findings in a sentence that a space follows, such as `4 errors, 1 accepted. `. The result is
-/// empty if there are none.
+/// Counts the findings in a sentence that a space follows, such as `4 errors, 1 accepted. `. The
+/// result is empty if there are none.
 fn count_findings(findings: &Findings<'_>) -> String {
     if findings.new.is_empty() && findings.accepted.is_empty() {
         return String::new();

@@ -1,7 +1,8 @@
-//! Copies the working directory, and undoes the change in the copy.
+//! Recreates the base commit of a pull request by copying the working directory and undoing the
+//! pull request's changes in the copy.
 //!
-//! A checkout of the base would lack the untracked settings and the installed packages that the tests need,
-//! and the new tests, which may be the first to reach an old race.
+//! A plain checkout of the base would lack the untracked settings and the installed packages that
+//! the tests need. It would also lack the new tests, which may be the first to reach an old race.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,27 +16,33 @@ use super::kind::PACKAGE_DIRECTORIES;
 use super::{Change, ChangedFile, FileKind, cannot_copy, git, paths};
 use crate::run::Failure;
 
-/// Whether a copy has the executables, and the contents of the directories, that Git ignores.
+/// Whether the copy of a project includes possible build output: the executables that Git ignores,
+/// and the contents of the directories that it ignores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BuildOutput {
-    /// The application runs from its source files, but may need assets that were built.
+    /// Build output is copied. This suits an application that runs from its source files, but may
+    /// need assets that were built.
     Copied,
-    /// The application may run from a directory such as `dist`, which was built from the changed code.
-    /// With a copy of that, both versions would seem to be the same. Installed packages are still copied.
+    /// Build output is not copied, although installed packages are. The application may run from a
+    /// directory such as `dist`, which was built from the changed code. If that were copied, the
+    /// old version would seem to behave like the new one.
     LeftOut,
 }
 
-/// The base of a change, as a directory in which its tests can run.
+/// A copy of the project in which the changes of a pull request have been undone, so that the tests
+/// can run on the old version (the *base*).
 #[derive(Debug)]
 pub(crate) struct BaseCopy<'a> {
     pub(crate) change: &'a Change,
     /// The directory that corresponds to the top of the repository.
     pub(crate) root: PathBuf,
-    /// Whether the changes of the tests have been undone too.
+    /// Whether the changes to test files have been undone too. Otherwise the copy has the old
+    /// application with the new tests.
     pub(crate) has_own_tests: bool,
 }
 
-/// See [`BaseCopy::enter`].
+/// A guard that restores the previous working directory when it is dropped; see
+/// [`BaseCopy::enter`].
 pub(crate) struct Entered {
     previous: PathBuf,
 }
@@ -48,9 +55,11 @@ impl Drop for Entered {
 }
 
 impl<'a> BaseCopy<'a> {
-    /// Makes a copy with the application of the base and the tests of the working directory.
+    /// Copies the working directory, and undoes the pull request's changes to the application in
+    /// the copy. The copy keeps the pull request's tests.
     pub(crate) fn new(change: &'a Change, output: BuildOutput) -> Result<BaseCopy<'a>, Failure> {
-        // The name of the top directory can be that of a package.
+        // The copy keeps the name of the top directory, because that can be the name of a Python
+        // package.
         let name = change.root.file_name().unwrap_or_default();
         let scratch = change.scratch.path().canonicalize().map_err(cannot_copy)?;
         let copy = BaseCopy {
@@ -72,25 +81,28 @@ impl<'a> BaseCopy<'a> {
         Ok(copy)
     }
 
-    /// Replaces the tests by those of the base.
+    /// Replaces the test files in the copy by their versions in the base commit.
     pub(crate) fn undo_tests(&mut self) -> Result<(), Failure> {
         self.has_own_tests = true;
         self.undo(FileKind::Test)
     }
 
-    /// Makes the counterpart of the current directory the current one, until the result is dropped. Commands,
-    /// setup files and the private files of a race are all relative to it.
+    /// Changes the working directory of this process to the corresponding directory in the copy,
+    /// until the result is dropped. Commands, setup files and the private files of a race are all
+    /// relative to the working directory.
     pub(crate) fn enter(&self) -> Result<Entered, Failure> {
         let previous = std::env::current_dir().map_err(cannot_copy)?;
         let counterpart = self.path(&previous);
-        // The change may have added the whole project to the repository.
+        // The directory may not exist in the copy, if the pull request has added the whole project
+        // to the repository.
         fs::create_dir_all(&counterpart)
             .and_then(|()| std::env::set_current_dir(counterpart))
             .map_err(cannot_copy)?;
         Ok(Entered { previous })
     }
 
-    /// Returns the path in the copy for an absolute path in the repository, and any other path unchanged.
+    /// Returns the path in the copy for an absolute path in the repository, and any other path
+    /// unchanged.
     pub(crate) fn path(&self, original: &Path) -> PathBuf {
         match original.strip_prefix(&self.change.root) {
             Ok(relative) => self
@@ -102,7 +114,8 @@ impl<'a> BaseCopy<'a> {
         }
     }
 
-    /// Replaces each absolute path into the repository within an argument or an environment variable.
+    /// Rewrites each absolute path into the repository within `text` so that it points into the
+    /// copy. `text` is a command-line argument or the value of an environment variable.
     pub(crate) fn relocate(&self, text: &str) -> String {
         relocate(
             text,
@@ -111,9 +124,10 @@ impl<'a> BaseCopy<'a> {
         )
     }
 
-    /// Returns the commands of a shell that put the copy in front of each search path, such as `NODE_PATH`,
-    /// that leads into the repository. `PYTHONPATH` also gets the directory above each changed package,
-    /// which then takes precedence over an editable installation.
+    /// Returns shell commands that make programs load code from the copy. For each entry of a
+    /// search path such as `NODE_PATH` that points into the repository, they prepend the
+    /// corresponding directory of the copy. `PYTHONPATH` also gets the directory above each changed
+    /// package, which then takes precedence over an editable installation.
     pub(crate) fn search_paths(&self) -> String {
         let mut entries = Vec::new();
         for file in self.change.files_of(FileKind::Application) {
@@ -147,13 +161,15 @@ impl<'a> BaseCopy<'a> {
 
     fn copy_directory(&self, directory: &Path, built: &BTreeSet<PathBuf>) -> io::Result<()> {
         fs::create_dir_all(self.path(directory))?;
-        // A cache, such as Cargo's `target`, has this mark; see https://bford.info/cachedir.
+        // A cache directory, such as Cargo's `target`, is marked by `CACHEDIR.TAG`; see
+        // https://bford.info/cachedir.
         if built.contains(directory) || directory.join("CACHEDIR.TAG").exists() {
             return Ok(());
         }
         for entry in fs::read_dir(directory)? {
             match self.copy_entry(&entry?, built) {
-                // The tests cannot read such a file either, like those in the volume of a container.
+                // An unreadable file, such as one in the volume of a container, is skipped. The
+                // tests cannot read it either.
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -170,7 +186,8 @@ impl<'a> BaseCopy<'a> {
         let to = self.path(&from);
         let kind = entry.file_type()?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Python corrects the path of the source in its own bytecode, but pytest does not.
+        // Bytecode files contain the path of their source. Python corrects that path when it loads
+        // them from a new location, but pytest does not for the files that it has cached.
         let is_needless = name == ".git" || (name.ends_with(".pyc") && name.contains("-pytest-"));
         // The temporary directory may be within the project.
         if is_needless || self.root.starts_with(&from) {
@@ -178,7 +195,8 @@ impl<'a> BaseCopy<'a> {
         } else if kind.is_symlink() {
             self.copy_link(&from, &from)
         } else if kind.is_dir() && is_python_environment(&from) {
-            // Its scripts contain its absolute path, so a copy would be of no use.
+            // The scripts of a virtual environment contain its absolute path, so a copy would be of
+            // no use.
             symlink(from, to)
         } else if kind.is_dir() {
             self.copy_directory(&from, built)
@@ -189,8 +207,9 @@ impl<'a> BaseCopy<'a> {
         }
     }
 
-    /// Copies a symbolic link whose place in the repository is `place`. The new link leads into the copy if
-    /// the old one leads into the repository, as that of a package in a workspace of npm does.
+    /// Recreates the symbolic link `link` in the copy. `place` is the path that the link has in the
+    /// repository. If the link points into the repository, as that of a package in an npm workspace
+    /// does, the new link points into the copy.
     fn copy_link(&self, link: &Path, place: &Path) -> io::Result<()> {
         let target = fs::read_link(link)?;
         let resolved = place.with_file_name(&target).canonicalize();
@@ -198,7 +217,8 @@ impl<'a> BaseCopy<'a> {
     }
 
     fn undo(&self, kind: FileKind) -> Result<(), Failure> {
-        // New files come first, so a directory that has replaced a file is gone before that is restored.
+        // The list has the added files first. If the pull request has replaced a file by a
+        // directory, that directory is therefore gone before the file is restored.
         for file in self.change.files_of(kind) {
             self.restore(file)
                 .map_err(|error| cannot_copy(format!("{}: {error}", file.path.display())))?;
@@ -240,8 +260,8 @@ impl<'a> BaseCopy<'a> {
     }
 }
 
-/// Copies a file with its permissions and its time of modification, by which Git and build tools tell
-/// whether it has changed.
+/// Copies a file with its permissions and its time of modification, by which Git and build tools
+/// tell whether it has changed.
 pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     fs::copy(from, to)?;
     File::open(to)?.set_modified(from.metadata()?.modified()?)

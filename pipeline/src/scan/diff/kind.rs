@@ -1,4 +1,5 @@
-//! Tells from the path of a changed file what it can affect.
+//! Classifies a file that a pull request has changed by its path, in order to decide what the
+//! change can affect.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -6,13 +7,17 @@ use std::path::Path;
 /// The role of a file in a project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileKind {
-    /// Code, a migration, a setting, or any other file that may affect what a request does in the database.
+    /// Code, a migration, a setting, or any other file that may affect what a request does in the
+    /// database.
     Application,
     /// A test, or a file in a directory of tests.
     Test,
-    /// A list of packages or a submodule. Both versions of the project run with what is installed.
+    /// A list of packages, such as a lock file, or a submodule. The scan cannot compare such a
+    /// change, because the old and the new version both run with the packages that are installed
+    /// now.
     Dependency,
-    /// Documentation, a page, a style sheet, an image, a translation or a workflow of the CI service.
+    /// Documentation, a page, a style sheet, an image, a translation or a workflow of the CI
+    /// service.
     Presentation,
 }
 
@@ -33,7 +38,8 @@ const PRESENTATION_EXTENSIONS: &str =
 
 const CODE_EXTENSIONS: &str = "cjs cs cts ex go java js jsx kt mjs mts php py rb rs sql ts tsx";
 
-/// The words by which the settings of one machine are recognized, as in `local_settings.py`.
+/// The words in a file or directory name that indicate machine-specific settings, as in
+/// `local_settings.py`.
 const SETTINGS_WORDS: [&str; 7] = [
     "conf",
     "config",
@@ -74,8 +80,9 @@ impl FileKind {
     }
 }
 
-/// Returns whether a file that Git neither tracks nor ignores is part of the change, as a migration is before
-/// `git add`. Other such files, and local settings above all, belong to both versions of the project.
+/// Returns whether a file that Git neither tracks nor ignores counts as added by the pull request,
+/// as a new migration does before `git add`. Other untracked files, especially local settings, are
+/// kept for both the old and the new version of the project.
 pub(super) fn is_new_code(path: &Path) -> bool {
     let mut words = text(path.file_stem()).split(['_', '-', '.']);
     let directory = text(path.parent().and_then(Path::file_name));
@@ -94,7 +101,7 @@ fn text(part: Option<&OsStr>) -> &str {
     part.and_then(OsStr::to_str).unwrap_or_default()
 }
 
-/// `extensions` are separated by spaces.
+/// Returns whether the extension of `path` is one of `extensions`, which are separated by spaces.
 fn has_extension(path: &Path, extensions: &str) -> bool {
     let own = text(path.extension());
     extensions.split(' ').any(|extension| extension == own)

@@ -1,7 +1,10 @@
-//! Recognizes the runs in which a swap of generated values may have defeated a lock.
+//! Recognizes the runs in which a finding may be false, because the two requests come from tests
+//! with different generated values and have therefore taken different locks.
 //!
-//! A swap cannot translate what a program computes from a value. If two requests lock the hash of an order's UUID,
-//! each hashes the UUID of its own test. They then take different locks, although in production they would take the same.
+//! The proxy translates generated values such as UUIDs between the tests, but cannot translate what
+//! a program computes from them. If two requests lock the hash of an order's UUID, each hashes the
+//! UUID of its own test. They then take different locks, although in production they would take the
+//! same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,7 @@ use rowlock_oracle::tokens::{Token, rewrite_text, uuid_version};
 use super::super::state::State;
 use super::{WORD, looks_random};
 
-/// A place in which two requests exclude each other by using the same key.
+/// A mechanism through which two requests exclude each other if they use the same key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     AdvisoryLocks,
@@ -22,7 +25,9 @@ enum Place {
     Table(String),
 }
 
-/// Returns the keys that some statements lock or insert. For a table, these are the words that `state` lacks.
+/// Returns the keys that `statements` use for advisory locks, insert into the cache, or insert into
+/// tables. For a table, the keys are the long strings among the inserted values that do not occur
+/// in the initial database `state`.
 fn keys(statements: &[&schedule::Statement], state: &State) -> BTreeMap<Place, BTreeSet<String>> {
     let mut keys: BTreeMap<Place, BTreeSet<String>> = BTreeMap::new();
     for sent in statements {
@@ -70,7 +75,9 @@ fn may_be_hash(word: &str) -> bool {
     parts.any(|part| WORD.is_match(part) && looks_random(part))
 }
 
-/// Returns whether each of two requests has used a key that the other has not, in the same place.
+/// Returns whether each of two requests has used a key that the other has not, where both keys are
+/// for advisory locks, for the cache, or for the same table. For a table, one of the differing keys
+/// must also look like a hash.
 fn have_different_keys(requests: [&[&schedule::Statement]; 2], state: &State) -> bool {
     let [first, second] = requests.map(|statements| keys(statements, state));
     first.iter().any(|(place, ours)| {
@@ -83,8 +90,10 @@ fn have_different_keys(requests: [&[&schedule::Statement]; 2], state: &State) ->
     })
 }
 
-/// Returns whether the two requests of a run from `state` might have excluded each other, had they seen the same
-/// generated values.
+/// Returns whether the two requests of a run might have excluded each other if they had seen the
+/// same generated values, such as UUIDs. That is assumed if they have used different keys for
+/// advisory locks or the cache, or have inserted different hashes into one table. `state` is the
+/// initial database of the run.
 pub(in crate::scan) fn may_lack_lock(events: &[Event], state: &State) -> bool {
     let mut requests: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for event in events {

@@ -1,11 +1,13 @@
-//! Extrapolates from the changes that two equal requests have made to those of any number.
+//! Extrapolates from the changes that two equal requests have made to the changes that any number
+//! of them would make.
 //!
-//! Each cell continues on its own, by a rule that depends only on its two values. So the key of a new row
-//! and the foreign keys that refer to it stay equal, and whatever has kept the two real rows apart in a
-//! unique index also keeps their copies apart.
+//! Each cell (one column of one row) is extrapolated on its own, by a rule that depends only on its
+//! values after the first and the second request. So the key of a new row and the foreign keys that
+//! refer to it stay equal. Likewise, a column that differs between the two real rows also differs
+//! among the extrapolated rows, so unique indexes accept them.
 //!
-//! Ignored tables stay as the test had them. Among them is the cache, whose rate limits real requests can
-//! wait out.
+//! Ignored tables stay as the test had them. Among them is the cache. A rate limit in it need not
+//! be simulated, because real clients can wait until it expires.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +17,23 @@ use super::super::changes::TableChange;
 use super::script::Script;
 use super::trend::{Trend, is_time};
 
-/// The greatest number of requests by which a counter or a sum is moved.
+/// The maximum number of requests to which a counter or a sum is extrapolated.
 const HORIZON: u64 = 1 << 20;
 
-/// The greatest number of copies of the inserted rows during the search for a limit.
+/// The maximum number of requests whose inserted rows are simulated while the scan searches for a
+/// limit such as a quota.
 const COPIES_IN_SEARCH: u64 = 1 << 10;
 
-/// The greatest number of inserted rows in any state.
+/// The maximum number of extrapolated rows that are inserted into any one initial database.
 const ROWS_MAX: u64 = 1 << 14;
 
 /// The result of sending two requests one after the other.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
     pub(super) changes: [Vec<TableChange>; 2],
-    /// The last value of each sequence after either.
+    /// The last value of each sequence after the first request, and after the second.
     pub(super) sequences: [BTreeMap<String, i64>; 2],
-    /// Whether the second has had other values than the first.
+    /// Whether the second request was a copy of the first with other values, and not an exact copy.
     pub(super) has_rival: bool,
     /// The time in microseconds since 1970-01-01 UTC.
     pub(super) now_micros: i64,
@@ -39,19 +42,22 @@ pub(super) struct Observation {
 /// Where a row that the requests change comes from.
 #[derive(Clone, Debug, PartialEq)]
 enum Source {
-    /// The test had it, with these values.
+    /// The row existed before the requests, with these values.
     Test(Row),
-    /// The first request inserts it.
+    /// Only the first request inserts the row. Later requests may update it.
     First,
-    /// Each request inserts one like it. The next then gives the columns at these positions these values, as
-    /// it does if only the latest row is marked as current.
+    /// Each request inserts a row like this one. The list has the column positions and the values
+    /// that the next request then sets in this row. For example, if only the latest row is marked
+    /// as current, the next request clears that mark.
     Each(Vec<(usize, Value)>),
 }
 
-/// A row as the first request has left it, and the same row or its counterpart after the second.
+/// Two versions of a row from which its later versions are extrapolated. The first is the row after
+/// the first request. The second is the same row after the second request, or the corresponding new
+/// row if each request inserts one.
 #[derive(Debug)]
 struct Sample {
-    /// The position of its table among the changes of the first request.
+    /// The index of the row's table in the list of the first request's changes.
     table: usize,
     source: Source,
     versions: [Row; 2],
@@ -60,9 +66,11 @@ struct Sample {
 #[derive(Debug)]
 struct Cell {
     trend: Trend,
-    /// Whether it is an amount or a number that the application computes, and not a key or a time.
+    /// Whether the cell holds an amount, a counter or a serial number that the application
+    /// computes, and not a key or a time.
     is_measure: bool,
-    /// Whether real requests must follow its trend exactly.
+    /// Whether a real request must produce exactly the predicted value in this cell. If it does
+    /// not, the extrapolation is wrong.
     is_exact: bool,
 }
 
@@ -79,7 +87,8 @@ struct RowTrend {
     cells: Vec<Cell>,
 }
 
-/// The changes of any number of requests.
+/// A model of how the database changes when a request is repeated, from which the rows after any
+/// number of requests can be computed.
 #[derive(Debug)]
 pub(super) struct Delta {
     /// The changes of the first request.
@@ -94,15 +103,18 @@ impl PartialEq for Delta {
     }
 }
 
-/// Removes and returns the row that has the most values in common with `row`, and among equals the last.
+/// Removes from `rows` and returns the one that has the most values in common with `row`. On a tie,
+/// it takes the last.
 fn take_most_similar<'a>(rows: &mut Vec<&'a Row>, row: &Row) -> Option<&'a Row> {
     let similarity = |at: &usize| rows[*at].iter().zip(&**row).filter(|(a, b)| a == b).count();
     let at = (0..rows.len()).max_by_key(similarity)?;
     Some(rows.remove(at))
 }
 
-/// Relates the changes of two requests to one table. Returns `None` if the second does not continue the
-/// work of the first, as when each takes another row from a pool.
+/// Matches each row that the `first` request has changed in one table with the corresponding row
+/// after the `second` request. Returns `None` if the second request does not continue the work of
+/// the first in a way that can be extrapolated, as when each takes a different row from a pool of
+/// free seats.
 fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Option<Vec<Sample>> {
     let mut updates = BTreeMap::from_iter(second.updated.iter().enumerate());
     let mut next_version = |row: &Row| {
@@ -129,7 +141,8 @@ fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Opt
             let superseded = next_version(row).unwrap_or_else(|| row.clone());
             let cells = superseded.iter().cloned().enumerate();
             let changed = Vec::from_iter(cells.filter(|(at, value)| row[*at] != *value));
-            // A position that moves, or a link to the next row, would differ from copy to copy.
+            // The second request has changed a number in the first one's row, such as a position in
+            // a list or a link to the next row. That would be different for each extrapolated row.
             let is_number = |(_, value): &(usize, Value)| Trend::linear(value, value).is_some();
             if changed.iter().any(is_number) {
                 return None;
@@ -137,7 +150,8 @@ fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Opt
             add(Source::Each(changed), row, Some(counterpart.clone()));
         }
     } else {
-        // Replacing the rows of the previous request leaves the table as it was, for all that matters.
+        // If each request replaces the rows of the previous one, the table does not grow, so the
+        // rows of the first request are enough.
         let is_replacement = second.deleted.len() == second.inserted.len()
             && second.deleted.iter().all(|row| inserted.contains(&row));
         is_replacement.then_some(())?;
@@ -163,8 +177,10 @@ impl Observation {
         Some(samples)
     }
 
-    /// Returns the trend of a cell whose two values differ. `is_random` is whether a repetition of the
-    /// requests has given it others, if there has been one.
+    /// Decides how to extrapolate the column `at` of a row, whose values after the first and the
+    /// second request differ. `is_random` is whether the column got another value when both
+    /// requests were repeated from the same rows. It is `None` if there has been no such
+    /// repetition.
     fn cell(&self, sample: &Sample, at: usize, is_random: Option<bool>) -> Cell {
         let [first, second] = sample.versions.each_ref().map(|row| &row[at]);
         let table = &self.changes[0][sample.table];
@@ -173,7 +189,8 @@ impl Observation {
             table.layout.key.contains(column) || table.layout.references.contains_key(column);
         let is_copied = matches!(sample.source, Source::Each(_));
         let is_generated = is_random == Some(true) || is_time(first, self.now_micros);
-        // The values of a rival only look computed.
+        // If the scan has replaced values in the second request, as `key2` for `key1`, they look
+        // like a serial number, but the application has not computed them.
         let is_chosen = self.has_rival && is_copied;
         let computed = match Trend::linear(first, second) {
             _ if is_generated => None,
@@ -196,9 +213,11 @@ impl Observation {
 }
 
 impl Delta {
-    /// Returns `None` if more requests would leave nothing more behind, or if it is not known what they
-    /// would. `again` is a repetition from the same rows. Without it, numbers count as computed and texts
-    /// as random.
+    /// Builds the model from the changes of two consecutive requests. Returns `None` if further
+    /// requests would neither add rows nor move a counter, or if their changes cannot be predicted.
+    ///
+    /// `again` is a second observation from the same initial rows, which shows which values are
+    /// random. Without it, numbers are assumed to be computed and texts to be random.
     pub(super) fn new(observed: &Observation, again: Option<&Observation>) -> Option<Delta> {
         let samples = observed.samples()?;
         let repeated = match again {
@@ -209,7 +228,8 @@ impl Delta {
         for (position, sample) in samples.iter().enumerate() {
             let [first, second] = &sample.versions;
             let key = |of: &Sample| observed.changes[0][sample.table].key(&of.versions[0]);
-            // The server returns rows in any order, so only a row with a random key is found by its position.
+            // The server returns rows in any order, so the same row is looked up by its key. Its
+            // position is used only if the key is random and so has no match.
             let repeated = repeated.as_ref().map(|again| {
                 let mut rows = again.iter().filter(|other| other.table == sample.table);
                 let same = rows.find(|other| key(other) == key(sample));
@@ -258,7 +278,9 @@ impl Delta {
         standing.any(|row| row.cells.iter().any(|cell| cell.is_measure))
     }
 
-    /// Makes the cells that hold the made-up value of a real row hold that of its copy.
+    /// Keeps references to random values consistent. In the extrapolated rows, a random value such
+    /// as a UUID key is replaced by a synthetic one. A cell that had the same value as the real
+    /// row, such as a foreign key, must get that synthetic value too.
     fn follow_fresh_values(&mut self) {
         let trends = self.copied().flat_map(|row| &row.cells).map(|c| &c.trend);
         let fresh = Vec::from_iter(trends.filter(|t| matches!(t, Trend::Fresh(..))).cloned());
@@ -279,7 +301,9 @@ impl Delta {
         }
     }
 
-    /// Returns whether each foreign key that keeps changing refers to a table whose rows are copied.
+    /// Returns whether each foreign key whose value changes with every request refers to a table
+    /// into which each request also inserts a row. Otherwise the extrapolated keys would refer to
+    /// rows that do not exist.
     fn has_all_parents(&self) -> bool {
         let is_copied = |parent: &str| {
             let mut tables = self.copied().map(|row| &*self.tables[row.table].table);
@@ -295,18 +319,23 @@ impl Delta {
         })
     }
 
-    /// Returns the greatest number of requests whose rows a race can start from.
+    /// Returns the maximum number of earlier requests that can be simulated in the initial database
+    /// of a race, given the cap on inserted rows.
     pub(super) fn copies_in_race(&self) -> u64 {
         let rows = self.copied().count() as u64;
         ROWS_MAX.checked_div(rows).unwrap_or(HORIZON).max(2)
     }
 
-    /// Returns the greatest number of requests whose rows are loaded during the search for a limit.
+    /// Returns the maximum number of earlier requests whose inserted rows are simulated while the
+    /// scan searches for a limit such as a quota. It is capped so that the many runs of that search
+    /// load quickly.
     pub(super) fn copies_in_search(&self) -> u64 {
         self.copies_in_race().min(COPIES_IN_SEARCH)
     }
 
-    /// Returns the greatest number of requests at which a limit is looked for.
+    /// Returns the maximum number of repetitions up to which the scan looks for a limit such as a
+    /// quota. It can be higher if the requests move a counter, because that needs no additional
+    /// rows.
     pub(super) fn horizon(&self) -> u64 {
         if self.has_counter() {
             self.copies_in_race()
@@ -315,7 +344,8 @@ impl Delta {
         }
     }
 
-    /// Returns the least number of requests within the horizon after which an amount is exactly zero.
+    /// Returns the smallest number of requests after which a decreasing amount, such as a stock, is
+    /// exactly zero. Only numbers from 2 and below [`Self::horizon`] count.
     pub(super) fn exhaustion(&self) -> Option<u64> {
         let cells = self.rows.iter().flat_map(|row| &row.cells);
         let zeros = cells.filter_map(|cell| cell.trend.zero().filter(|_| cell.is_measure));
@@ -324,8 +354,9 @@ impl Delta {
             .min()
     }
 
-    /// Returns the script that makes the changes of `count` requests, but inserts the rows of only the first
-    /// `copies`. Both are at least 1. It must run with foreign keys and triggers turned off.
+    /// Returns the script that makes the changes of `count` requests, but inserts the rows of only
+    /// the first `copies`. Both are at least 1. It must run with foreign keys and triggers turned
+    /// off.
     pub(super) fn script(&self, count: u64, copies: u64, dialect: Dialect) -> String {
         let mut script = Script::new(dialect);
         for (position, table) in self.tables.iter().enumerate() {
@@ -360,8 +391,9 @@ impl Delta {
         script.text
     }
 
-    /// Returns whether the changes of a real request after `count` others lead to the computed values
-    /// that are extrapolated for one more.
+    /// Checks the extrapolation against a real request that was sent after `count` extrapolated
+    /// ones. Returns whether its `changes` have produced the values that are predicted for
+    /// `count + 1` requests, in all cells that must be exact.
     pub(super) fn predicts(&self, count: u64, changes: &[TableChange]) -> bool {
         self.rows.iter().all(|row| {
             let name = &self.tables[row.table].table;
@@ -389,7 +421,8 @@ mod tests {
     /// 2026-03-01 12:00:07 UTC
     const NOW: i64 = 1_772_366_407;
 
-    /// Reads tables such as `a: 1 x, 2 y; b:`. Their columns are `id`, `c1` and so on, and `b.c1` refers to `a`.
+    /// Reads tables such as `a: 1 x, 2 y; b:`. Their columns are `id`, `c1` and so on, and `b.c1`
+    /// refers to `a`.
     fn changes(before: &str, after: &str) -> Vec<TableChange> {
         let value = |word: &str| word.parse().map_or_else(|_| word.into(), Value::Int);
         let table = |text: &str| {

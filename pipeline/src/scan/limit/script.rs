@@ -1,11 +1,11 @@
-//! Writes the statements that change the rows of a state.
+//! Builds SQL scripts that insert, update and delete rows in the initial database of a race.
 
 use rowlock_model::value::civil;
 use rowlock_model::{Dialect, Value};
 
 use super::super::changes::TableChange;
 
-/// The statements so far.
+/// An SQL script under construction. Each method appends statements to `text`.
 pub(super) struct Script {
     dialect: Dialect,
     pub(super) text: String,
@@ -44,7 +44,7 @@ impl Script {
         }
     }
 
-    /// Returns `column = value` for the cells of a row whose positions are `wanted`.
+    /// Returns `column = value` for each column of a row whose position satisfies `is_wanted`.
     fn equations(
         &self,
         table: &TableChange,
@@ -86,7 +86,8 @@ impl Script {
         );
     }
 
-    /// The table must have a primary key.
+    /// Appends an `UPDATE` that turns the row `old` into `new`, unless they are equal. The table
+    /// must have a primary key.
     pub(super) fn update(&mut self, table: &TableChange, old: &[Value], new: &[Value]) {
         let changes = self.equations(table, new, |at| old[at] != new[at] && is_stored(table, at));
         if !changes.is_empty() {
@@ -99,13 +100,15 @@ impl Script {
         }
     }
 
-    /// The table must have a primary key.
+    /// Appends a `DELETE` for one row. The table must have a primary key.
     pub(super) fn delete(&mut self, table: &TableChange, row: &[Value]) {
         let condition = self.condition(table, row);
         self.text += &format!("DELETE FROM {} WHERE {condition};\n", table.layout.item);
     }
 
-    /// Repeats the changes of a request. Returns `None` if it has deleted a row that no key identifies.
+    /// Appends the statements that repeat a request's changes to one table. Returns `None` if the
+    /// request has deleted a row from a table without a primary key, since no statement could
+    /// identify that row.
     pub(super) fn apply(&mut self, change: &TableChange) -> Option<()> {
         (change.deleted.is_empty() || !change.layout.key.is_empty()).then_some(())?;
         for row in &change.deleted {

@@ -1,11 +1,13 @@
-//! Continues the values that one cell has had after the first and the second of many equal requests.
+//! Extrapolates the value of one cell (one column of one row) from its values after the first and
+//! the second of many equal requests.
 
 use std::sync::Arc;
 
 use rowlock_model::Value;
 use rowlock_program::unix_time::UnixTime;
 
-/// The number of characters or bytes of a new value that hold its number, at most.
+/// The maximum number of characters or bytes of a random value that are overwritten with a counter,
+/// in order to derive distinct synthetic values from it.
 const NUMBER_WIDTH: usize = 6;
 
 /// The relative error up to which two floating-point sums count as equal.
@@ -14,9 +16,11 @@ const TOLERANCE: f64 = 1e-6;
 /// The value of a cell as a function of the number of requests.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Trend {
-    /// The value after the first request, and that after any other.
+    /// The value stops changing. The first field is the value after one request, and the second is
+    /// the value after two or more.
     Settled(Value, Value),
-    /// A number or a timestamp that keeps changing as it has from the first of these to the second.
+    /// A number or a timestamp that changes by the same amount with each request. The fields are
+    /// its values after the first and the second request.
     Linear(Value, Value),
     /// A text with a number in it that grows by one, such as `INV-007`.
     Numbered {
@@ -27,7 +31,9 @@ pub(super) enum Trend {
         width: usize,
         suffix: String,
     },
-    /// A value that each request makes up, such as a token, in the form of the first of these.
+    /// A random value that is new for each request, such as a token. The fields are its values in
+    /// the first two requests. Synthetic values are derived from the first by writing a counter
+    /// into it.
     Fresh(Value, Value),
 }
 
@@ -41,8 +47,10 @@ pub(super) fn is_time(value: &Value, now_micros: i64) -> bool {
     ) || number.is_some_and(|number| UnixTime::near(number, now_micros).is_some())
 }
 
-/// Returns the lengths of the common start and the common end of two texts, without the characters next to
-/// their difference that belong to the same `run`.
+/// Returns the lengths in bytes of the common prefix and the common suffix of two texts. Characters
+/// next to the differing part are not counted as common while they satisfy `is_in_run`. With
+/// digits, for example, `INV-109` and `INV-110` have the prefix `INV-`, so that the whole number
+/// counts as different.
 fn common_ends(first: &str, second: &str, is_in_run: fn(&u8) -> bool) -> (usize, usize) {
     let pairs = first.chars().zip(second.chars());
     let start = pairs.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8());
@@ -58,14 +66,16 @@ fn common_ends(first: &str, second: &str, is_in_run: fn(&u8) -> bool) -> (usize,
     (start - before.count(), end - after.count())
 }
 
-/// Writes a number over the end of the last word in which `first` differs from `second`. Digits fit into
-/// a UUID as well as into a slug or an address, and the text keeps its length unless the word is too short.
+/// Derives a new value from `first` by writing `number` over the end of the last word in which it
+/// differs from `second`. Digits are valid in a UUID as well as in a slug or an email address, and
+/// the text keeps its length unless the word is too short.
 fn renumbered(first: &str, second: &str, number: u64) -> String {
     let (_, end) = common_ends(first, second, u8::is_ascii_alphanumeric);
     let head = first[..first.len() - end].trim_end_matches(|c: char| !c.is_alphanumeric());
     let word = head.bytes().rev().take_while(u8::is_ascii_alphanumeric);
     let width = word.count().saturating_sub(1).min(NUMBER_WIDTH);
-    // It must not become the value of either real request, as `key1` would.
+    // The result must differ from the values of both real requests. For example, the number 1 would
+    // turn `k1` into `k1` again.
     let make = |number: u64| {
         let kept = &head[..head.len() - width];
         format!("{kept}{number:0width$}{}", &first[head.len()..])
@@ -87,7 +97,8 @@ impl Trend {
         Trend::Settled(value.clone(), value.clone())
     }
 
-    /// Returns the trend of a number that changes by the same amount each time, if both are numbers.
+    /// Returns the trend of a number that changes by the same amount each time, if both are
+    /// numbers.
     pub(super) fn linear(first: &Value, second: &Value) -> Option<Trend> {
         use Value::{Decimal, Float, Int};
         let are_numbers = matches!(
@@ -97,7 +108,9 @@ impl Trend {
         are_numbers.then(|| Trend::Linear(first.clone(), second.clone()))
     }
 
-    /// Returns the trend of an integer or a timestamp that grows by the least that keeps it distinct.
+    /// Returns a trend in which an integer or a timestamp grows by one (or by one microsecond) with
+    /// each request, which is just enough to keep the values distinct. Returns `None` for other
+    /// types.
     pub(super) fn ascending(first: &Value) -> Option<Trend> {
         let next = match first {
             Value::Int(number) => Value::Int(number.checked_add(1)?),
@@ -108,8 +121,8 @@ impl Trend {
         Some(Trend::Linear(first.clone(), next))
     }
 
-    /// Returns the trend of two texts that differ only in a number, which is greater by one in the second.
-    /// The first may also do without, as `slug` does before `slug-2`.
+    /// Returns the trend of two texts that differ only in a number, which is greater by one in the
+    /// second. The first text may also have no number, as with `slug` before `slug-2`.
     pub(super) fn numbered(first: &Value, second: &Value) -> Option<Trend> {
         let earlier = first.as_str()?;
         let later = second.as_str()?;
@@ -130,7 +143,8 @@ impl Trend {
         })
     }
 
-    /// Returns the trend of two made-up texts or strings of bytes.
+    /// Returns the trend of a random value that is new for each request, such as a token. Returns
+    /// `None` unless both values are texts, or both are byte strings.
     pub(super) fn fresh(first: &Value, second: &Value) -> Option<Trend> {
         use Value::{Bytes, Text};
         let are_strings = matches!((first, second), (Text(_), Text(_)) | (Bytes(_), Bytes(_)));
@@ -148,7 +162,8 @@ impl Trend {
         (number(&self.at(count))? == 0.0).then_some(count)
     }
 
-    /// Returns the value after `count` requests, from 1. One that overflows stays at its bound.
+    /// Returns the value after `count` requests, where `count` is at least 1. A number that would
+    /// overflow stays at the minimum or maximum of its type.
     pub(super) fn at(&self, count: u64) -> Value {
         let steps = i64::try_from(count.saturating_sub(1)).unwrap_or(i64::MAX);
         let sum = |a: i64, b: i64| a.saturating_add(b.saturating_sub(a).saturating_mul(steps));

@@ -1,4 +1,5 @@
-//! Which tests a scan runs again, with a suite that consists of data and needs no server.
+//! Tests which tests a scan runs again, and in which order. They use a fake test suite, and so need
+//! no server.
 
 use super::super::diff::Entered;
 use super::super::diff::tests::Repository;
@@ -19,7 +20,7 @@ struct FakeTest {
     function: Option<&'static str>,
     /// The test that must have run before it.
     depends_on: Option<&'static str>,
-    /// Whether it fails in every pass but the first.
+    /// Whether the test passes in the first run of the suite, and fails in all later runs.
     passes_once: bool,
     changes_files: bool,
 }
@@ -36,7 +37,8 @@ fn fakes<const N: usize>(tests: [(&str, &'static str); N]) -> [FakeTest; N] {
 struct FakeSuite {
     tests: Vec<FakeTest>,
     edits: Edits,
-    /// The tests of each pass. One that is not recorded is in parentheses.
+    /// The names of the tests in each run of the suite. A test that ran without being recorded for
+    /// races is in parentheses.
     passes: Vec<String>,
 }
 
@@ -45,7 +47,8 @@ impl Suite for FakeSuite {
         true
     }
 
-    /// The other tests of this process share its directory.
+    /// Does not change the working directory, because the other unit tests in this process share
+    /// it.
     fn enter(&self, _: Version<'_>) -> Result<Option<Entered>, Failure> {
         Ok(None)
     }
@@ -96,7 +99,8 @@ impl Suite for FakeSuite {
     }
 }
 
-/// Returns the passes after the first, and the report. With `edits`, it scans a change.
+/// Scans a fake suite, and returns the tests of each run after the first, and the report. With
+/// `edits`, it scans a pull request.
 fn scan(tests: &[FakeTest], edits: Option<Edits>) -> (Vec<String>, ScanReport) {
     scan_with(tests, edits, ScanOptions::default())
 }

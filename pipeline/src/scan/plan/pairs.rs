@@ -1,9 +1,12 @@
-//! Selects the races between two different requests.
+//! Selects the races between two different requests, which are called *pairs*.
 //!
-//! Two requests race if one may write rows that the other reads or writes, and there are rows from which
-//! both can start: those before either request if one test has sent both, and otherwise rows that both tests
-//! have had, apart from generated values. Other requests have no part in that decision, but they can displace
-//! a request from those that are kept for later tests. The report counts the displaced requests.
+//! Two requests race if one may write rows that the other reads or writes, and if there are rows
+//! from which both can start. If one test has sent both, these are the rows before either request.
+//! Otherwise both tests must have had the same rows, apart from generated values such as UUIDs.
+//!
+//! No third request affects that decision. However, only a limited number of requests is kept for
+//! pairing with later tests, so a request can be evicted by others. The report counts the evicted
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -27,63 +30,77 @@ use crate::shard::Shard;
 /// The number of earlier requests of its test with which a request is paired, at most.
 const WINDOW: usize = 8;
 
-/// The number of pairs of one test that are raced if they are alike and both of their requests have the
-/// same route. Such pairs differ in their arguments, as two transfers in opposite directions do.
+/// The maximum number of similar races between two requests that come from one test and have the
+/// same route. More than one is useful because such requests differ in their arguments, as two
+/// transfers in opposite directions do.
 const PAIRS_OF_ONE_ROUTE: usize = 3;
 
-/// The number of requests with one [`identity`] that are kept for later tests, at most. They differ in their
-/// rows or their settings.
+/// The maximum number of similar requests (those with the same [`identity`]) that are kept in order
+/// to race them against requests of later tests. The kept requests differ in their rows or their
+/// settings.
 const KEPT_ALIKE_MAX: usize = 4;
 
-/// The number of all requests that are kept, at most. Each may hold a paused process, so this limits the
-/// memory of a scan. The report says if it was exceeded.
+/// The maximum total number of requests that are kept in order to race them against requests of
+/// later tests. Each may keep a paused process alive, so this limits the memory of a scan. The
+/// report says if it was exceeded.
 pub(super) const KEPT_MAX: usize = 200;
 
-/// The endpoints of a pair. There is only one if both requests have the same.
+/// The method and route of each of two different requests that race. The set has only one element
+/// if both requests have the same.
 type Routes = BTreeSet<String>;
 
-/// The rows from which a pair starts.
+/// The initial rows for a race between two different requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Start {
     BeforeFirst,
     BeforeSecond,
-    /// Those that each request had in its own test.
+    /// The requests come from different tests, in which both started from equal rows. The race
+    /// starts from those rows.
     Shared,
-    /// Those of the second request, from which those of the first differ in generated values.
+    /// The requests come from different tests, whose rows differ only in generated values such as
+    /// UUIDs. The race starts from the rows of the second request, and the proxy translates those
+    /// values for the first.
     Swapped,
 }
 
-/// The key that a pair shares with those that are like it: a description of each request, and its start.
+/// A key that is equal for similar races between two different requests. It has a description of
+/// each request, and the choice of initial rows.
 type Kind = ([String; 2], Start);
 
-/// A request that has changed rows, as a later test may pair it.
+/// A request that has changed rows, and is kept so that it can race against a request of a later
+/// test.
 #[derive(Debug)]
 struct Kept {
     test: Origin,
     identity: String,
-    /// The rows before it.
+    /// The contents of the database before the request.
     rows: Arc<Contents>,
     candidate: Arc<Candidate>,
 }
 
-/// Remembers which pairs have been raced, and the requests that later tests may pair.
+/// Plans the races between two different requests (*pairs*). It remembers which have been planned,
+/// and keeps requests so that they can race against those of later tests.
 #[derive(Debug, Default)]
 pub(super) struct Pairs {
     is_thorough: bool,
     shard: Option<Shard>,
     /// The requests of the current test.
     current: Vec<Arc<Candidate>>,
-    /// Those of them that will be kept.
+    /// The requests of the current test that will be added to `kept` when the test ends.
     fresh: Vec<Kept>,
     /// The requests of earlier tests, the latest last.
     kept: Vec<Kept>,
-    /// The rows of the kept requests by their [fingerprint](State::fingerprint), since reading them is slow.
+    /// A cache of the parsed rows of the kept requests, keyed by their
+    /// [fingerprint](State::fingerprint), since parsing is slow.
     contents: BTreeMap<u64, Weak<Contents>>,
     /// The number of requests that have been dropped because of [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`].
     dropped: u64,
-    /// The reads and writes of the latest such action on each route.
+    /// For each route, the reads and writes of its latest request that has changed rows. Direct
+    /// calls and `GET`, `HEAD` and `OPTIONS` requests are not included. This is used to report
+    /// routes that share data but were never raced together.
     actions: BTreeMap<String, Usage>,
-    /// The number of races of each kind, in all shards.
+    /// For each pair of routes, the number of planned races in each group of similar ones. It
+    /// includes the races that belong to other shards.
     planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
 }
 
@@ -92,12 +109,14 @@ impl Candidate {
         Routes::from([self.request.endpoint(), other.request.endpoint()])
     }
 
-    /// Returns whether the request has succeeded, and has written a table that is compared.
+    /// Returns whether the request has succeeded, and has written a table that the scan does not
+    /// ignore.
     fn has_changed_rows(&self) -> bool {
         self.request.status < 400 && !self.usage.written.is_empty()
     }
 
-    /// Returns whether both requests carry the same values, once `swap` is applied to this one.
+    /// Returns whether both requests have the same path, query, body and headers, after `swap` has
+    /// translated the generated values of this request into those of the other's test.
     fn is_copy(&self, other: &Candidate, swap: &Swap) -> bool {
         swap.apply(&self.request.input) == other.request.input
             && self.request.headers == other.request.headers
@@ -107,15 +126,17 @@ impl Candidate {
         self.request.endpoint() == other.request.endpoint()
     }
 
-    /// Returns whether the two requests may write the same rows of a table that races compare.
+    /// Returns whether the two requests may write the same rows of a table that the scan does not
+    /// ignore.
     fn overlaps(&self, other: &Candidate) -> bool {
         let is_same_route = self.has_route_of(other);
         let affected = self.usage.affected_tables(&other.usage, is_same_route);
         !affected.is_disjoint(&other.usage.written_beside(&self.usage, is_same_route))
     }
 
-    /// Returns whether this request races with another. In a thorough scan, it is enough that one request
-    /// writes a table that the other uses.
+    /// Returns whether this request should race against another. One of them must write a table
+    /// that the other uses, at least one must be selected, and both must have the same mocked time
+    /// and settings. Unless the scan is thorough, the race must also pass `is_worth_racing`.
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
         let ours = &self.usage;
         let theirs = &other.usage;
@@ -125,11 +146,13 @@ impl Candidate {
             && (is_thorough || self.is_worth_racing(other))
     }
 
-    /// Returns whether a race of the two requests is worth its time in a default scan. Most pages read tables
-    /// that some request writes, but make no write that depends on those reads.
+    /// Returns whether a race of the two requests is worth its time without `--thorough`. This
+    /// mainly excludes `GET` requests. Most of those read tables that some other request writes,
+    /// but make no write that depends on what they have read.
     fn is_worth_racing(&self, other: &Candidate) -> bool {
-        // A request that has written nothing may have been refused because of the other, unless that is a
-        // call, which has more likely prepared the test.
+        // A request that has written nothing still counts if it got an error status, because the
+        // other request may be the reason for that. This does not apply if either is a direct call,
+        // which has more likely just prepared the test.
         let has_call = self.request.is_call() || other.request.is_call();
         let is_action = |each: &Candidate| {
             let is_refused = each.request.status >= 400 && !has_call;
@@ -144,7 +167,9 @@ impl Candidate {
                 || is_action(self) && is_action(other))
     }
 
-    /// Describes the part of this request in a race with another.
+    /// Returns a key for this request in a race against `other`: its route, whether it got an error
+    /// status, and the tables through which it can affect `other`. Races with equal keys count as
+    /// similar.
     fn describe(&self, other: &Candidate) -> String {
         let is_refused = self.request.status >= 400;
         let written = self
@@ -153,12 +178,13 @@ impl Candidate {
         format!("{} {is_refused} {written:?}", self.request.endpoint())
     }
 
-    /// Returns the rows before this request, with the sessions that another request needs. `swap` is that of
-    /// the other request.
+    /// Returns the database before this request, plus the rows of ignored tables that `other`
+    /// needs, such as its login session. `swap` translates the generated values of `other`'s test
+    /// into those of this request's test.
     fn state_for(&self, other: &Candidate, swap: &Swap) -> Option<Arc<State>> {
         let base = &self.request.replay.as_ref().ok()?.state;
         let theirs = &other.request.replay.as_ref().ok()?.state;
-        // A row that one of the two creates must not be there beforehand.
+        // A row that one of the two requests creates must not exist before the race.
         let is_needed = |table: &str| {
             other.usage.touched.contains(table)
                 && !self.usage.inserts_into(table)
@@ -168,12 +194,14 @@ impl Candidate {
     }
 }
 
-/// A race that has not been counted yet.
+/// A possible race between two different requests, before `Pairs::admit` has checked whether enough
+/// similar races are planned already.
 struct Proposal<'a> {
     test: Origin,
     requests: [&'a Candidate; 2],
     start: Start,
-    /// The swap of the first request.
+    /// Translates the generated values of the first request's test, such as UUIDs, into those of
+    /// the initial rows. It is empty if no translation is needed.
     swap: Swap,
     known_turns: Vec<KnownTurn>,
     is_tentative: bool,
@@ -188,14 +216,16 @@ impl Pairs {
         }
     }
 
-    /// Returns the races of a request with earlier ones, except those that are like an earlier race.
+    /// Adds a request, and returns its races against earlier requests of the same test and of other
+    /// tests. Races that are similar to one already planned are omitted.
     pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<RaceSpec> {
         let candidate = Arc::new(candidate);
         let Ok(replay) = &candidate.request.replay else {
             return Vec::new();
         };
         let mut specs = self.within_test(test, &candidate);
-        // Had it been refused, it would also be refused beside a request of another test.
+        // Only a request that has succeeded is raced against those of other tests. A request that
+        // was rejected would be rejected again from the same rows.
         if candidate.has_changed_rows() {
             let known = self.contents.entry(replay.state.fingerprint).or_default();
             let rows = known
@@ -219,7 +249,8 @@ impl Pairs {
         specs
     }
 
-    /// Ends a test. Of the requests that are too many to keep, those that are like a later one go first.
+    /// Ends a test, and keeps its requests for races against those of later tests. If that exceeds
+    /// a limit, the oldest requests for which a similar later one exists are evicted first.
     pub(super) fn end_test(&mut self) {
         self.current.clear();
         for new in self.fresh.drain(..) {
@@ -258,7 +289,9 @@ impl Pairs {
         for (distance, first) in partners.iter().rev().take(WINDOW).enumerate() {
             let has_one_route = first.has_route_of(second);
             let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
-            // It may use a result of the first, such as the link in a mail, and cannot precede that.
+            // The second request may use a result of the first, such as the link in an email, and
+            // then cannot run before it. So it is required to behave as in its test even when it
+            // runs first, and the race is skipped otherwise.
             let may_depend = second.has_changed_rows() && !has_one_route && !is_thorough;
             let next_turn = KnownTurn {
                 position: if may_depend {
@@ -276,14 +309,15 @@ impl Pairs {
                 start: Start::BeforeFirst,
                 swap: Swap::default(),
                 known_turns: vec![first.first_turn(0), next_turn],
-                // A request between the two may have affected the second. Between two direct calls, the test
-                // itself often creates the rows that the second one gets.
+                // A request between the two may have affected the second. Between two direct calls,
+                // the test itself often creates the rows that the second one gets.
                 is_tentative: distance > 0 || may_depend || second.request.is_call(),
             };
             specs.extend(self.admit(from_first, limit));
             let has_one_state = matches!((&first.request.replay, &second.request.replay),
                 (Ok(earlier), Ok(later)) if earlier.state.is_same(&later.state));
-            // From the later state, the first request has been done already.
+            // The pair also races from the rows before the second request, in which the first
+            // request has already run once.
             if !has_one_state && (first.overlaps(second) || is_thorough) {
                 let from_second = Proposal {
                     test: test.clone(),
@@ -291,7 +325,8 @@ impl Pairs {
                     start: Start::BeforeSecond,
                     swap: Swap::default(),
                     known_turns: vec![second.first_turn(1)],
-                    // A call that has created a row cannot create it again.
+                    // If the first is a direct call that has created a row, it may be unable to run
+                    // again from these rows.
                     is_tentative: first.request.is_call(),
                 };
                 specs.extend(self.admit(from_second, limit));
@@ -315,7 +350,8 @@ impl Pairs {
                 other.identity == latest.identity && other.candidate.is_copy(second, &swap);
             (!is_copy).then(|| (other.test.clone(), Arc::clone(&other.candidate), swap))
         }));
-        // A race with a swap is more likely to be skipped, so it never takes the place of one without.
+        // A race that needs generated values to be translated is more likely to be skipped, so
+        // races without translation are planned first.
         partners.sort_by_key(|(.., swap)| !swap.is_empty());
         let mut specs = Vec::new();
         for (other, first, swap) in &partners {
@@ -357,8 +393,8 @@ impl Pairs {
         specs
     }
 
-    /// Counts a race, and returns it if it belongs to this shard. Unless the scan is thorough, only `limit`
-    /// races of one kind are run.
+    /// Counts a proposed race, and returns it if it belongs to this shard. Unless the scan is
+    /// thorough, it returns `None` once `limit` similar races have been counted.
     fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<RaceSpec> {
         let [first, second] = proposal.requests;
         let parts = [first.describe(second), second.describe(first)];
@@ -393,8 +429,9 @@ impl Pairs {
         })
     }
 
-    /// Returns the remarks on the pairs that have not been raced. `unraced` has the tentative races that
-    /// were skipped, each with its reason.
+    /// Returns the report's remarks on pairs of different requests that have not been raced.
+    /// `unraced` has the pairs that were tried speculatively and had to be skipped, each with its
+    /// reason.
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(
@@ -408,7 +445,8 @@ impl Pairs {
         notes.into_iter().flatten().collect()
     }
 
-    /// Returns a remark on the routes that could invalidate each other's reads, but have had no common start.
+    /// Returns a remark on the pairs of routes in which each may write rows that the other uses,
+    /// but for which no race was planned, usually because their tests start from different rows.
     fn apart(&self) -> Option<String> {
         let all = || self.actions.iter();
         let pairs = all().flat_map(|first| all().map(move |second| (first, second)));
@@ -428,7 +466,8 @@ impl Pairs {
         ))
     }
 
-    /// Returns a remark on the routes whose races have all been skipped.
+    /// Returns a remark on the pairs of routes for which every planned race had to be skipped.
+    /// `unraced` has those races, each with its reason.
     fn failed(&self, unraced: &[(Race, String)]) -> Option<String> {
         let mut reasons: BTreeMap<Routes, Vec<&String>> = BTreeMap::new();
         for (race, reason) in unraced.iter().filter(|(race, _)| race.routes.len() > 1) {
@@ -440,7 +479,8 @@ impl Pairs {
             kinds.flat_map(BTreeMap::values).sum::<usize>() == reasons.len()
         });
         let (routes, reasons) = pairs.next()?;
-        // The order of the reasons depends on the speed of the threads.
+        // The order of the reasons depends on the speed of the threads, so the smallest is taken to
+        // keep the report deterministic.
         let reason = reasons.iter().min()?;
         Some(format!(
             "Not raced: {} of routes that could not be sent together, such as `{}` with `{}`: {reason}",

@@ -1,8 +1,10 @@
-//! Finds the rows from which two different requests can start.
+//! Finds the rows from which two different requests can both start.
 //!
-//! Tests log in as they go, and each login has a random key. So rows count as equal if they differ only
-//! in their timestamps, in [generated] values and in what no race compares. A pair gets the sessions of both
-//! of its requests. Equality only selects the pairs: a race checks that each request behaves as it did in its test.
+//! Two tests rarely have identical rows. For example, each logs in and gets a session with a random
+//! key. So rows count as equal if they differ only in their timestamps, in [generated] values, and
+//! in ignored tables and columns. The race then gets the login sessions of both requests. This
+//! loose equality only selects which races to try: each race also verifies that both requests
+//! behave as they did in their tests.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -40,7 +42,8 @@ impl<'a> Insert<'a> {
         })
     }
 
-    /// Returns the names of the columns in lowercase. There are none if the statement does not list them.
+    /// Returns the names of the columns in lowercase. There are none if the statement does not list
+    /// them.
     fn columns(&self) -> Vec<String> {
         let open = (0..self.values).find(|at| self.statement.is_symbol(*at, '('));
         let items = open.into_iter().flat_map(|at| self.statement.list(at + 1));
@@ -54,8 +57,9 @@ impl<'a> Insert<'a> {
     }
 }
 
-/// The values of a database in the columns that races compare. Timestamps are left out, since a fixture that
-/// runs for each test creates new ones.
+/// The contents of a database, in a form in which those of two tests can be compared. Ignored
+/// tables and columns are omitted. So are timestamps, since a fixture that runs for each test
+/// creates new ones.
 #[derive(Debug)]
 pub(super) struct Contents {
     state: Arc<State>,
@@ -100,8 +104,9 @@ impl Contents {
         }
     }
 
-    /// Returns the swap that turns these contents into `other`, or `None` if they differ in more than generated
-    /// values. The swap is empty if they are equal.
+    /// Returns the substitutions that turn the generated values in these contents, such as UUIDs,
+    /// into those in `other`. The result is empty if the contents are equal, and `None` if they
+    /// differ in more than generated values.
     pub(super) fn swap_to(&self, other: &Contents) -> Option<Swap> {
         if self.fingerprint != other.fingerprint {
             return None;
@@ -114,14 +119,16 @@ impl Contents {
     }
 }
 
-/// Divides the literals of a row into the words that may have been generated, and a hash of the rest.
+/// Divides the literals of a row into the words that may have been generated, and a hash of the
+/// rest.
 fn split_row<'a>(literals: impl Iterator<Item = &'a str>) -> (u64, Vec<String>) {
     let without_time = |token| matches!(token, Token::Timestamp(_)).then(String::new);
     let mut hasher = Xxh3::new();
     let mut words = Vec::new();
     for literal in literals {
         let literal = rewrite_text(literal, &without_time);
-        // A swap changes neither numbers nor binary strings, such as `x'00'` and `E'\\x00'`.
+        // The proxy can translate neither numbers nor binary strings, such as `x'00'` and
+        // `E'\\x00'`, so those must be equal in both tests.
         let string = literal.trim_start_matches('E').strip_prefix('\'');
         if string.is_some_and(|string| !string.starts_with('\\')) {
             generated::take_words(&literal, &mut words).hash(&mut hasher);
@@ -132,9 +139,10 @@ fn split_row<'a>(literals: impl Iterator<Item = &'a str>) -> (u64, Vec<String>) 
     (hasher.finish(), words)
 }
 
-/// Returns `base` with the further rows that `other` has in the ignored tables that `is_wanted` selects,
-/// such as that of the sessions. A row whose key is taken is left out. `swap` turns the generated values of
-/// `other` into those of `base`.
+/// Returns the database `base`, plus the rows that `other` has in certain ignored tables, such as
+/// the table of login sessions. `is_wanted` selects those tables. A row whose key already exists in
+/// `base` is not added. `swap` translates the generated values of `other`, such as UUIDs, into
+/// those of `base`.
 pub(super) fn with_sessions(
     base: &Arc<State>,
     other: &State,
@@ -198,7 +206,8 @@ mod tests {
         Contents::of(state).fingerprint
     }
 
-    /// Returns the swap between two tables, each of which has a row for each string.
+    /// Returns the substitutions between two versions of a table, each of which has one row for
+    /// each of the given strings.
     fn swap(ours: &[&str], theirs: &[&str]) -> Option<Swap> {
         let [ours, theirs] = [ours, theirs].map(|values| {
             let rows = values.join("'), ('");

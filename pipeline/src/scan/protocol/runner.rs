@@ -1,8 +1,8 @@
-//! Runs the passes of a scan with a test runner that has Rowlock's plugin.
+//! Runs the tests of a scan with a test runner that has Rowlock's plugin.
 //!
-//! The first pass is the run that the user has started, which is the parent of this process. For each later
-//! pass, this process starts the same command again. Its plugin connects to the same socket, and learns from
-//! the greeting which tests to run.
+//! The first run (or *pass*) is the one that the user has started, and its process is the parent of
+//! this one. For each later pass, this process starts the same command again. The plugin in it
+//! connects to the same socket, and learns from Rowlock's first message which tests to run.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,27 +32,34 @@ use crate::supervise;
 /// The interval at which Rowlock looks for a connection, and for the death of the test runner.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a test runner may take to exit after its pass. It has torn down its fixtures by then, unless it
-/// has been interrupted, and the plugin waits only ten seconds for the report after Ctrl-C.
+/// How long a test runner may take to exit after its tests have ended, before it is killed. Unless
+/// it was interrupted, it has already torn down its fixtures by then. The time is short because,
+/// after Ctrl-C, the plugin waits only ten seconds for Rowlock's report.
 const EXIT_TIME: Duration = Duration::from_secs(5);
 
-/// How long a later pass may send nothing: a constant, and a multiple of the time of the whole first pass. That
-/// may have had many processes, and a later one has to run the tests before those that it records.
+/// How long a repeated run of the tests may go without reporting a test before it counts as
+/// hanging. The limit is this constant, plus this multiple of the duration of the whole first run.
+/// It is generous because the first run may have been parallel, and a repeated run may have to
+/// execute many unreported tests before the next one that it records.
 const PATIENCE: (Duration, u32) = (Duration::from_secs(120), 8);
 
 /// The command that runs the tests again.
 #[derive(Default, serde::Deserialize)]
 pub(super) struct Invocation {
-    /// The interpreter and the script that starts the tests. They stay the same on the base.
+    /// The interpreter and the script that starts the tests. Unlike the arguments, these paths are
+    /// not redirected to the copy of the project when the tests run on the base commit of a pull
+    /// request.
     launcher: Vec<String>,
     arguments: Vec<String>,
     directory: PathBuf,
-    /// The variables that the first run had before its tests could change them.
+    /// The environment variables that the first run had before its tests could change them.
     environment: BTreeMap<String, String>,
 }
 
 impl Invocation {
-    /// Starts the command, with its output in the file `log`. It is not confined, just as the first run was not.
+    /// Starts the test command, with its output in the file `log`. With `base`, it runs in that
+    /// copy of the project. The command runs outside Rowlock's sandbox, just as the user's own run
+    /// did.
     fn spawn(&self, socket: &Path, base: Option<&BaseCopy<'_>>, log: &Path) -> io::Result<Child> {
         let relocate = |text: &String| base.map_or(text.clone(), |base| base.relocate(text));
         let (program, options) = self
@@ -91,13 +98,16 @@ struct Runner<'a> {
     listener: UnixListener,
     protection: &'a Protection,
     change: Option<&'a Change>,
-    /// The last message of the first pass, once that has ended.
+    /// The plugin's final message from the first run of the tests, once that has ended. It says how
+    /// to run them again.
     first: Option<End>,
     first_time: Duration,
 }
 
 impl Runner<'_> {
-    /// Runs a later pass, and returns its last message. If it has sent none, the result has only a problem.
+    /// Runs the tests again in a new process, and returns the plugin's final message. If the
+    /// process has crashed or hung without sending one, the result has only a `problem` that
+    /// describes this.
     fn repeat(&self, invocation: &Invocation, host: &Host<'_>) -> io::Result<End> {
         let failed = |problem| End {
             problem: Some(problem),
@@ -113,7 +123,8 @@ impl Runner<'_> {
             }
         };
         let mut watchdog = watch(&child)?;
-        // If a change fixes a hang, its new test hangs on the base, where its output is hidden.
+        // A timeout is needed because the user cannot see the output of this run. For example, if a
+        // pull request fixes a hang, its new test hangs on the base commit.
         let patience = PATIENCE.0 + PATIENCE.1 * self.first_time;
         let hangs = || lock(&host.silent_since).is_some_and(|since| since.elapsed() > patience);
         let end = accept(&self.listener, host, &mut || {
@@ -144,8 +155,9 @@ impl Runner<'_> {
     }
 }
 
-/// Starts a shell that kills the process group of a test runner some time after this process has been killed.
-/// The runner normally notices that and tears down its fixtures, but not while one of its tests hangs.
+/// Starts a watchdog shell that kills the process group of a test runner a few seconds after
+/// Rowlock's own process has died. The runner normally notices Rowlock's death by itself and tears
+/// down its fixtures, but it cannot while one of its tests hangs.
 fn watch(runner: &Child) -> io::Result<Child> {
     let script = format!(
         "trap '' INT; read _; sleep {}; kill -s KILL 0",
@@ -161,7 +173,8 @@ fn watch(runner: &Child) -> io::Result<Child> {
         .spawn()
 }
 
-/// Waits for a test runner to exit, or else kills it with the servers that its fixtures have started.
+/// Waits for a test runner to exit. After `EXIT_TIME`, kills its process group, which includes any
+/// servers that its fixtures have started. With `interrupts`, it first sends `SIGINT`.
 fn stop(mut child: Child, interrupts: bool) -> io::Result<ExitStatus> {
     let group = Pid::from_child(&child);
     if interrupts && child.try_wait()?.is_none() {
@@ -230,19 +243,20 @@ fn failure(socket: &Path, error: &io::Error) -> Failure {
     ))
 }
 
-/// Races the requests that the plugin of a test runner reports on a Unix socket, which this creates.
-/// The test runner must be the parent of this process. Its death interrupts the scan.
+/// Races the requests that the plugin of a test runner reports on a Unix socket, which this
+/// creates. The test runner must be the parent of this process. Its death interrupts the scan.
 ///
 /// # Errors
-/// Fails if a service is a database server, if the base of a change is unknown, if the socket cannot be
-/// created, if the plugin violates the protocol, or if no race can run.
+/// Fails if a service is a database server, if the base of a change is unknown, if the socket
+/// cannot be created, if the plugin violates the protocol, or if no race can run.
 pub fn capture(
     socket: &Path,
     options: &ScanOptions,
     observer: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
     let parent = parent_id();
-    // The test runner waits for the socket, so after one of these errors it stops before its first test.
+    // The test runner waits until the socket exists. These checks come before that, so that an
+    // error stops it before its first test.
     let protection = &Protection::begin(options)?;
     let change = options.change()?;
     let listener = listen(socket).map_err(|error| failure(socket, &error))?;
@@ -280,7 +294,8 @@ pub fn capture(
     })
 }
 
-/// The plugin connects as soon as the socket exists, so the socket gets its name only when it is listening.
+/// Listens on a Unix socket. The plugin connects as soon as the file exists, so the socket is
+/// created under another name and renamed once it is listening.
 fn listen(socket: &Path) -> io::Result<UnixListener> {
     let provisional = socket.with_file_name("new");
     let listener = UnixListener::bind(&provisional)?;
@@ -289,8 +304,9 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves each connection on a thread, until the pass has ended. Returns its last message, unless the scan has
-/// been interrupted or the test runner `has_exited` without one.
+/// Serves each connection from the plugin on its own thread, until this run of the tests has ended.
+/// Returns the plugin's final message. Returns `None` if the scan was interrupted, or if
+/// `has_exited` reports that the test runner has ended without sending one.
 fn accept(
     listener: &UnixListener,
     host: &Host<'_>,
@@ -320,7 +336,7 @@ fn accept(
         };
         let served = serve();
         for stream in streams {
-            // It fails if the client has left.
+            // The shutdown fails if the client has already disconnected, which is harmless.
             let _ = stream.shutdown(Shutdown::Both);
         }
         for client in clients {
@@ -334,7 +350,8 @@ fn accept(
 fn last_message(result: thread::Result<io::Result<Option<End>>>) -> io::Result<Option<End>> {
     use io::ErrorKind::{BrokenPipe, ConnectionReset};
     match result {
-        // A process that has crashed leaves the others running.
+        // If one process of a parallel test runner has crashed, the others continue, so this is not
+        // an error of the scan.
         Ok(Err(error)) if matches!(error.kind(), BrokenPipe | ConnectionReset) => Ok(None),
         Ok(result) => result,
         Err(_) => Err(io::Error::other(

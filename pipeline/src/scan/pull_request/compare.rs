@@ -1,9 +1,14 @@
-//! Decides from the races of the base whether a finding is new.
+//! Decides whether a finding in a pull request is new, by comparing it with the races on the
+//! *base*, the commit at which the pull request has branched off.
 //!
-//! A finding is old if the base shows the same kind of harm, to the same columns or effects, on the same
-//! route. Source lines and the text of statements do not count, since a harmless edit changes both.
-//! But a race of the base that is still there cannot also account for a second race in the changed code.
-//! Nor can the race of another check account for one whose own test has no race on the base.
+//! A finding is old if the base shows the same kind of harm, to the same columns or effects, on the
+//! same route. Source lines and the text of statements do not count, since a harmless edit changes
+//! both.
+//!
+//! There are two exceptions. If an old race is still reported at its own line, it cannot also
+//! explain a second finding at another line in a changed file. And if the finding's own test has no
+//! race on the base, a race from another test explains it only if the same query has gone stale in
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,27 +25,31 @@ use super::super::shape::{Vocabulary, skeleton};
 pub(super) enum Age {
     New,
     Old,
-    /// The base could not be raced to the end, for the reason in this clause.
+    /// It is unknown whether the finding is new, because its race could not be completed on the
+    /// base commit. The string is the reason, as a clause.
     Undecided(String),
 }
 
-/// What the races of the base have shown.
+/// The results of repeating races on the base commit of a pull request, from which the scan decides
+/// whether each finding is new.
 #[derive(Default)]
 pub(super) struct Evidence {
-    /// Each occurrence, with its race.
+    /// Each violation that was found on the base commit, with its race.
     findings: Vec<(Race, Occurrence)>,
-    /// The [`line()`] of each occurrence in the working directory, with the routes of its race.
+    /// The reported [`line()`] of each violation in the pull request's code, with the routes of its
+    /// race.
     current_lines: BTreeSet<(BTreeSet<String>, String)>,
     /// The paths of the changed files, from the top of the repository.
     changed_files: Vec<PathBuf>,
-    /// The names in the databases of both versions.
+    /// The table and column names of the pull request's database and of the base commit's.
     pub(super) vocabularies: Vec<Arc<Vocabulary>>,
-    /// The routes of the races that have been completed.
+    /// The routes of each race whose search was completed on the base commit.
     completed: BTreeSet<BTreeSet<String>>,
-    /// The races of the working directory that [were repeated](was_repeated) on the base, each with whether its
-    /// tests have passed there.
+    /// The pull request's races that [were repeated](was_repeated) on the base commit with exactly
+    /// the same requests, each with whether its tests have passed there.
     pub(super) repeated: Vec<(Race, bool)>,
-    /// Why a finding may have been missed, by the routes of the race.
+    /// For the routes of a race, the reason why the base commit may have a violation there that the
+    /// scan has not found, such as a search that was cut short.
     doubts: BTreeMap<BTreeSet<String>, String>,
     pub(super) cost: Cost,
 }
@@ -49,17 +58,20 @@ fn routes(race: &Race) -> BTreeSet<String> {
     race.routes.iter().cloned().collect()
 }
 
-/// Identifies the reported line of an occurrence by its text and its function, so it is equal in both versions.
+/// Identifies the source line at which a violation is reported by its text and its function. Unlike
+/// a line number, this stays the same if a pull request moves the line.
 fn line(occurrence: &Occurrence) -> Option<String> {
     Some(occurrence.site.line()?.signature())
 }
 
-/// Returns whether a race was skipped because its test has not sent a request that writes.
+/// Returns whether a race was skipped because its test did not send the writing request when it ran
+/// again.
 pub(super) fn was_not_sent(report: &RaceReport) -> bool {
     report.coverage == Coverage::Skipped(Reason::NotSentAgain)
 }
 
-/// Returns whether the base has raced exactly these requests, and has completed every such race.
+/// Returns whether exactly these requests were raced on the base commit, and whether all of those
+/// races were completed.
 pub(super) fn was_repeated(requests: &[NoteId], on_base: &Raced) -> bool {
     let same = on_base.report.races.iter().filter(|report| {
         let mut sources = on_base.sources.iter();
@@ -73,7 +85,8 @@ pub(super) fn was_repeated(requests: &[NoteId], on_base: &Raced) -> bool {
 }
 
 impl Evidence {
-    /// Begins the comparison of the races of the working directory.
+    /// Begins a comparison with the base commit. `races` are the results for the pull request's
+    /// code.
     pub(super) fn new(races: &[RaceReport], changed_files: Vec<PathBuf>) -> Evidence {
         let mut current_lines = BTreeSet::new();
         for report in races {
@@ -87,8 +100,9 @@ impl Evidence {
         }
     }
 
-    /// Returns a finding in which a table or a column that only one version has is nameless, so that a renamed
-    /// one matches its former self.
+    /// Returns a copy of a finding in which the name of each table or column that exists in only
+    /// one of the two versions is replaced by an empty string. A finding on a renamed table or
+    /// column then matches the finding under its old name.
     fn without_changed_names(&self, finding: &Finding) -> Finding {
         let if_common = |name: &Arc<str>, is_known: &dyn Fn(&Vocabulary) -> bool| {
             let is_common = self.vocabularies.iter().all(|known| is_known(known));
@@ -117,7 +131,9 @@ impl Evidence {
         }
     }
 
-    /// Adds an attempt to repeat races on the base. A complete race removes the doubts of an earlier attempt.
+    /// Adds the results of an attempt to repeat races on the base commit. An unfinished race is
+    /// recorded in `doubts`. A completed race removes the entry that an earlier attempt has left
+    /// there for its routes.
     pub(super) fn add(&mut self, attempt: ScanReport) {
         self.cost += attempt.cost;
         let mut earlier = std::mem::take(&mut self.doubts);
@@ -139,21 +155,26 @@ impl Evidence {
         self.doubts.extend(earlier);
     }
 
-    /// Notes that the absence of a finding from the base says nothing about some races.
+    /// Records that the base commit may have violations in `races` that the scan has not found, for
+    /// this `reason`. A finding of those races that the base has not shown is then undecided
+    /// instead of new.
     pub(super) fn doubt_all(&mut self, races: &[Race], reason: &str) {
         let doubts = races.iter().map(|race| (routes(race), reason.to_owned()));
         self.doubts.extend(doubts);
     }
 
-    /// Does the same for those of the races that the base has not completed.
+    /// Like `doubt_all`, but only for the races whose routes have no completed search on the base
+    /// commit, and without replacing an earlier reason.
     pub(super) fn doubt_unraced(&mut self, races: &[Race], reason: &str) {
         for race in races {
             self.doubt(routes(race), reason.to_owned());
         }
     }
 
-    /// Doubts the routes of each test that passes in the working directory, but fails on the base even in
-    /// the base's own version. It may need a package that is no longer installed, for example.
+    /// Marks the results of the base commit as unreliable for the routes of each test that passes
+    /// in the pull request (`head`) but fails on the `base`. For example, the old code may need a
+    /// package that is no longer installed. Findings on those routes are then undecided instead of
+    /// new.
     pub(super) fn doubt_failed_tests(&mut self, head: &Notes, base: &Notes) {
         let failed = base.tests.iter().filter(|test| !test.has_passed);
         let failed = BTreeSet::from_iter(failed.map(|test| &test.origin.name));
@@ -187,7 +208,8 @@ impl Evidence {
         open.map(|report| report.race.clone()).collect()
     }
 
-    /// Returns whether the checks of two occurrences are known, and differ in more than their values.
+    /// Returns whether the queries that went stale in two violations are both known, and differ in
+    /// more than their values.
     fn have_different_checks(&self, occurrences: [&Occurrence; 2]) -> bool {
         let [first, second] = occurrences.map(|found| {
             Some(skeleton(
@@ -200,16 +222,20 @@ impl Evidence {
             .is_some_and(|(first, second)| first != second)
     }
 
-    /// Returns the findings of the base that may be the same race as an occurrence in the working directory.
+    /// Returns the findings on the base commit that may be the same bug as `occurrence`, which
+    /// `race` has shown in the pull request's code.
     fn related(&self, race: &Race, occurrence: &Occurrence) -> Vec<Finding> {
         let own = routes(race);
-        // If a copy of a request could already make its check stale, a new partner does not make that race new.
+        // If the request with the stale read already raced with a copy of itself on the base, the
+        // same bug is not new just because another route now exposes it too.
         let checker = occurrence.checker.and_then(|at| race.routes.get(at));
         let related = self
             .findings
             .iter()
             .filter(|(other, _)| routes(other) == own || routes(other).iter().eq(checker));
-        // For example, a new option sends a route down another branch than that with the old race.
+        // If this very race was repeated on the base, a finding from another test counts only if
+        // the same query went stale. For example, a new option can send a route down another branch
+        // than the one with the old race.
         let was_repeated = self.repeated.iter().any(|(other, _)| other == race);
         let related = related.filter(|(other, old)| {
             !was_repeated
@@ -221,7 +247,9 @@ impl Evidence {
                 .iter()
                 .any(|file| file.ends_with(&frame.path))
         });
-        // For example, a new quota and an old check for duplicates both leave one row too many.
+        // An old race that is still reported at its own line cannot also explain a finding at
+        // another line in a changed file. For example, a new quota and an old check for duplicates
+        // both leave one row too many.
         let is_another_race = |(old_race, old): &&(Race, Occurrence)| {
             let other = line(old).filter(|other| Some(other) != line(occurrence).as_ref());
             is_in_changed_file
@@ -232,8 +260,9 @@ impl Evidence {
         Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)))
     }
 
-    /// Returns the harm that a change has added to an old race, such as a second column that goes wrong. The
-    /// result is empty if the base shows all of the occurrence's harm, or none of it.
+    /// Returns the tables, columns and effects that are wrong in `occurrence` but not in the same
+    /// race on the base commit, such as a second column that now loses updates. The result is empty
+    /// if the base has all of the occurrence's wrong results, or none of them.
     pub(super) fn added_harm(&self, race: &Race, occurrence: &Occurrence) -> Vec<String> {
         let related = self.related(race, occurrence);
         let (old, new): (Vec<_>, Vec<_>) = harm(&occurrence.finding).partition(|subject| {
@@ -245,7 +274,9 @@ impl Evidence {
         added.map(Subject::to_string).collect()
     }
 
-    /// Judges an occurrence in the working directory. An accepted one stays in the report, as if it were new.
+    /// Decides whether a violation in the pull request's code is new, exists on the base commit
+    /// too, or is undecided. A violation that a comment or the baseline accepts counts as new, so
+    /// that it stays in the report as accepted.
     pub(super) fn age(&self, race: &Race, occurrence: &Occurrence) -> Age {
         let own = routes(race);
         let related = self.related(race, occurrence);
@@ -258,7 +289,8 @@ impl Evidence {
             _ if is_shown_by(&self.without_changed_names(&occurrence.finding), &related) => {
                 Age::Old
             }
-            // After a faithful repetition, it does not matter what has become of other races of these routes.
+            // If this very race was completed on the base with passing tests, it does not matter
+            // that other races of these routes were not.
             Some((_, reason)) if !self.repeated.contains(&(race.clone(), true)) => {
                 Age::Undecided(reason.clone())
             }
@@ -267,8 +299,9 @@ impl Evidence {
     }
 }
 
-/// Returns the tables, the columns and the effects that a finding gets wrong. The fields of a response are left
-/// out, because they change with every feature, and only repeat what is wrong elsewhere.
+/// Returns the tables, the columns and the side effects (such as emails) that are wrong in a
+/// finding. The fields of a response are omitted, because they change with every feature, and only
+/// repeat what is wrong elsewhere.
 fn harm(finding: &Finding) -> impl Iterator<Item = &Subject> {
     finding.subjects.iter().filter(|subject| {
         matches!(
@@ -278,7 +311,9 @@ fn harm(finding: &Finding) -> impl Iterator<Item = &Subject> {
     })
 }
 
-/// Returns whether the findings of the base show all the harm of a finding.
+/// Returns whether the findings on the base commit already include every table, column and effect
+/// that is wrong in `finding`. Only those findings count that have the same kind, or that are
+/// definite violations while `finding` only needs review.
 fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
     let harm = Vec::from_iter(harm(finding));
     // A change that turns a duplicate row into an error about that row has not caused a race.
@@ -305,8 +340,8 @@ mod tests {
     use super::super::super::queue::tests::{occurrence, report};
     use super::*;
 
-    /// Returns a race from a text such as `a+b lost n m`: its routes, and the kind and the columns of its
-    /// finding. A question mark at the end makes it one that was cut short.
+    /// Returns a race from a text such as `a+b lost n m`: its routes, and the kind and the columns
+    /// of its finding. A question mark at the end makes it one that was cut short.
     fn race(text: &str) -> RaceReport {
         let is_cut = text.ends_with('?');
         let mut race = report(if is_cut {

@@ -1,4 +1,4 @@
-//! The decisions of the queue, on a clock that the tests move.
+//! Tests the decisions of the queue. The tests pass in the time themselves, so they never sleep.
 
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_real::search::{RacedRequest, RecordedRequest};
@@ -16,8 +16,10 @@ use crate::run::suite::SelectedCase;
 const MINUTE: Duration = Duration::from_secs(60);
 const BUDGET: Option<Duration> = Some(Duration::from_secs(8 * 60));
 
-/// Returns a race whose name says what it is: `pair…`, `limit…`, or else a request against its copy.
-/// If the name ends with `command`, it holds no process.
+/// Returns a race whose type follows from `name`. It is between two requests if the name starts
+/// with `pair`, at a limit if it starts with `limit`, and otherwise of a request against its copy.
+/// If the name ends with `command`, a server command handles the request instead of a paused test
+/// process.
 pub(crate) fn spec(name: &str) -> RaceSpec {
     let mut test = test(&[("POST", name, BUY)]);
     if name.ends_with("command") {
@@ -111,8 +113,9 @@ fn cancelled(queue: &Queue) -> Vec<String> {
     Vec::from_iter(queue.cancelled.iter().map(|entry| name(&entry.1)))
 }
 
-/// Runs all work, and returns its names in order, with `?` after a brief search. Each probe leads to two
-/// races. A race is cut short unless its name says otherwise.
+/// Simulates all work in the queue, and returns the names in the order of execution, with `?` after
+/// a brief search. Each probe adds two races. The last part of a race's name, such as `done` or
+/// `racy`, selects its result. By default, it is cut short.
 fn order(mut queue: Queue) -> String {
     let now = Instant::now();
     let mut names = Vec::new();

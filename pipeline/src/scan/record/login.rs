@@ -1,23 +1,27 @@
-//! Finds the earlier requests on which the session of a request rests.
+//! Finds the earlier requests that have established the login session of a request.
 //!
-//! A server may keep its sessions in memory, or sign them with a secret that it generates when it starts.
-//! The instances of a race then have to get those requests first.
+//! An application server may keep its sessions in memory, or sign them with a secret that it
+//! generates when it starts. A new server process for a race then does not accept the recorded
+//! cookie, and has to get those earlier requests first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_real::search::RecordedRequest;
 
-/// The number of requests above which a session is not built again.
+/// The maximum number of earlier requests that are sent again in order to rebuild the login session
+/// of a request.
 const LOGIN_REQUESTS_MAX: usize = 64;
 
 /// The requests that have been recorded so far, by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct History {
     requests: Vec<Arc<RecordedRequest>>,
-    /// The request whose response first had each credential.
+    /// For each credential, such as a cookie or a token, the number of the request whose response
+    /// first contained it.
     issuers: BTreeMap<String, usize>,
-    /// For each request, the issuers of its credentials, and in turn theirs.
+    /// For each request, the numbers of the requests whose responses supplied its credentials, and
+    /// recursively those that supplied theirs.
     ancestors: Vec<BTreeSet<usize>>,
 }
 
@@ -27,8 +31,10 @@ impl History {
         self.requests.len()
     }
 
-    /// Adds the next request, and returns its [logins](rowlock_real::search::RacedRequest::logins): the
-    /// requests that have issued its credentials, and then all that have used them too.
+    /// Adds the next request, and returns up to two sets of earlier requests that may rebuild its
+    /// login session (its [logins](rowlock_real::search::RacedRequest::logins)). The first set has
+    /// the requests that have issued its credentials. The second also has all other requests that
+    /// have used credentials from those.
     pub(super) fn add(
         &mut self,
         recorded: &Arc<RecordedRequest>,
@@ -40,7 +46,8 @@ impl History {
                 ancestors.extend(&self.ancestors[*issuer]);
             }
         }
-        // A login need not issue a credential. It can also change the session that a cookie names.
+        // A login need not issue a new credential. It can also change the session to which an
+        // existing cookie refers, so the other requests with that cookie may be needed too.
         let mut session = ancestors.clone();
         for (number, others) in self.ancestors.iter().enumerate() {
             if !others.is_disjoint(&ancestors) {
@@ -73,7 +80,8 @@ mod tests {
 
     use super::*;
 
-    /// Adds a request with a cookie whose response sets another, and returns the numbers of its logins.
+    /// Adds a request with a cookie whose response sets another, and returns the numbers of its
+    /// logins.
     fn add(history: &mut History, sent: &str, issued: Option<&str>) -> Vec<Vec<usize>> {
         let credential = |value: &str| Credential {
             name: "sid".to_owned(),

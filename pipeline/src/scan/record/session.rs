@@ -1,8 +1,9 @@
-//! Passes the requests of the traffic command to each instance of the application one at a time, and
-//! waits for all that they cause.
+//! Forwards the requests of the user's traffic command to each instance of the application one at a
+//! time, and waits for all the work that each request causes.
 //!
-//! The timers of the server follow real time between its requests. During one, they fire only while the
-//! server has nothing else to wait for, so that their statements are not attributed to it.
+//! Between requests, the timers of the application server follow real time. During a request, they
+//! fire only while the server has nothing else to wait for, so that the statements of a background
+//! job are not attributed to that request.
 
 use std::time::{Duration, Instant};
 
@@ -18,23 +19,28 @@ use super::failure;
 use super::tracker::{Ending, Instance, Key, Tracker};
 use crate::run::Failure;
 
-/// The range of the pauses between two looks at the programs.
+/// The shortest and the longest pause between two polls of the running programs. The pause doubles
+/// while nothing happens.
 const PAUSES: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(3));
 
 /// How long the server may be idle, and how long it may take in all, before it listens.
 const START: Patience = Patience::seconds(10, 300);
 
-/// The same for a server that listens at a port of its own, which may be for metrics or a debugger.
+/// How long to keep waiting, in idle time and in total, if the application server listens only on a
+/// fixed port of its own instead of the assigned one. That port may be for metrics or a debugger,
+/// so the assigned port may still follow.
 const OWN_PORT: Patience = Patience::seconds(2, 300);
 
-/// The same for a response while other requests wait, which may be what it is waiting for.
+/// How long to wait for a response, in idle time and in total, while later requests are being held
+/// back. The response may depend on one of those requests, as with long polling.
 const RESPONSE: Patience = Patience::seconds(2, 30);
 
-/// The same for the work that follows a response, such as a late commit, and for that of timers.
+/// How long to wait, in idle time and in total, for the work that follows a response, such as a
+/// late commit, and for the work of timers.
 const AFTERMATH: Patience = Patience::seconds(0, 2);
 
-/// How long a request may wait for the database before the server's timers run again. A background job may
-/// be asleep in a transaction that blocks it.
+/// How long a request may wait for the database before the server's timers run again. A background
+/// job may be asleep in a transaction that blocks it.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
 const NOT_LISTENING: &str = "the server did not listen on 127.0.0.1. It gets a port for that in the \
@@ -62,10 +68,10 @@ impl Patience {
     }
 }
 
-/// The time for which a program has been waited for.
+/// Measures how long the recorder has been waiting for a program.
 struct Timer {
     start: Instant,
-    /// The part during which it was idle.
+    /// The part of the waiting time during which the program was idle.
     idle: Duration,
 }
 
@@ -85,16 +91,21 @@ impl Timer {
 /// A request that has been forwarded.
 struct Handling {
     exchange: Exchange,
-    /// The program that handles it, which may be the traffic command itself.
+    /// The program that handles the request. That is the application server, or the traffic command
+    /// if the tests run the application in their own process.
     program: ProgramId,
-    /// The number of denials of the server that preceded it.
+    /// The number of operations that the sandbox had denied the application server before this
+    /// request. Later denials are attributed to this request.
     earlier_denials: usize,
-    /// Its response, or why it has none. From then on, `timer` is for the work that follows.
+    /// The response, or why there is none. It is `None` while the request is in progress. Once it
+    /// is set, `timer` restarts and measures the work that follows the response.
     ending: Option<Result<Reply, String>>,
     timer: Timer,
-    /// How long it has waited for the database.
+    /// How long the request has waited for the database.
     database_time: Duration,
-    /// The last result of [`Worker::switches_if_asleep`] for its worker, unless that awaited a reply.
+    /// If a Node.js test process handles the request itself, this is the last result of
+    /// [`Worker::switches_if_asleep`] for that process. Two equal results in a row show that it has
+    /// been idle in between. It is `None` if the process was running or waiting for the database.
     switches: Option<u64>,
 }
 
@@ -109,7 +120,8 @@ fn key_of(exchange: &Exchange) -> Key {
 /// The traffic that has been recorded.
 #[derive(Default)]
 pub(super) struct Recording {
-    /// The requests, divided wherever the traffic command has changed the rows itself.
+    /// The requests, grouped into presumed tests. A new group begins wherever the traffic command
+    /// has changed rows directly in the database, as a test's setup does.
     pub(super) tests: Vec<Vec<Captured>>,
     /// Why requests may be missing, with the output of the program that is to blame.
     pub(super) problem: Option<String>,
@@ -125,7 +137,8 @@ pub(super) struct Session<'a, 'b> {
     files: Files,
     /// The requests that have not been forwarded, in order of arrival.
     waiting: Vec<Exchange>,
-    /// Whether the server has a request, or is about to get one.
+    /// Whether the application server is handling a request, or is about to get one. Its timers
+    /// then do not follow real time.
     is_serving: bool,
     pause: Duration,
 }
@@ -164,7 +177,9 @@ impl<'a, 'b> Session<'a, 'b> {
         Ok(session)
     }
 
-    /// Waits until the server listens or has exited. Otherwise returns what is wrong.
+    /// Waits until the application server listens or has exited, and then returns `None`. Returns a
+    /// message for the user if it does not listen in time, or if it is unclear which of its ports
+    /// is for HTTP.
     fn await_server(&mut self) -> Result<Option<String>, Failure> {
         let is_over =
             |s: &mut Self| s.live.exit(s.server).is_some() || s.http.is_server_listening();
@@ -207,7 +222,8 @@ impl<'a, 'b> Session<'a, 'b> {
             if has_returned && self.waiting.is_empty() && handled.is_empty() {
                 break;
             }
-            // Workers do not wait for each other, or their tests could time out.
+            // Each instance of the application gets one request at a time. The instances in
+            // parallel test processes do not wait for each other, or their tests could time out.
             for exchange in std::mem::take(&mut self.waiting) {
                 if handled.iter().any(|h| h.exchange.worker == exchange.worker) {
                     self.waiting.push(exchange);
@@ -242,7 +258,8 @@ impl<'a, 'b> Session<'a, 'b> {
         }
         let failure = self.live.exit(traffic).and_then(|exit| exit.failure());
         let hook_errors = std::mem::take(&mut self.tracker.hook_errors);
-        // After an error in a hook, a lack of requests is not a mistake of the user.
+        // If Rowlock's hooks in the test processes have failed, a lack of requests is not a mistake
+        // of the user.
         let has_missed_all = recording.tests.is_empty() && !hook_errors.is_empty();
         let message = match failure {
             Some(reason) => Some(format!("the traffic command failed ({reason})")),
@@ -288,11 +305,13 @@ impl<'a, 'b> Session<'a, 'b> {
         })
     }
 
-    /// Returns whether a request has caused all that it is going to, or is not waited for any longer.
+    /// Returns whether a request and the work that follows its response have ended, or have taken
+    /// too long to wait for. It also stores the response in `handling` when that arrives.
     fn is_over(&mut self, handling: &mut Handling, has_traffic_returned: bool) -> bool {
         let worker = &handling.exchange.worker;
         if handling.ending.is_some() {
-            // The traffic command as a whole is not idle while other workers run their tests.
+            // Only the test process that handles this request is examined. The traffic command as a
+            // whole is not idle while its other processes run their tests.
             let switches = worker
                 .as_ref()
                 .and_then(|worker| self.switches_if_idle(worker, handling.program));
@@ -312,7 +331,8 @@ impl<'a, 'b> Session<'a, 'b> {
         false
     }
 
-    /// Like [`Worker::switches_if_asleep`], but `None` if the worker awaits a reply of the database.
+    /// Like [`Worker::switches_if_asleep`], but `None` if the worker awaits a reply of the
+    /// database.
     fn switches_if_idle(&mut self, worker: &Worker, traffic: ProgramId) -> Option<u64> {
         let mut ports = self.live.awaiting_ports(traffic).into_iter();
         let awaits_reply = ports.any(|port| self.tracker.may_own(worker, port));
@@ -343,7 +363,9 @@ impl<'a, 'b> Session<'a, 'b> {
         }
     }
 
-    /// Moves the clock of a program by the pause of a step, if its response may depend on a timer.
+    /// Advances the virtual clock of the program that handles a request by `pause`, if the response
+    /// may be waiting for a timer. That is assumed if the program is idle, or has been waiting for
+    /// the database for a long time.
     fn pass_time(&mut self, handling: &mut Handling, pause: Duration, is_idle: bool) {
         let awaits_database = self.live.awaits_server(handling.program);
         if awaits_database {
@@ -358,7 +380,9 @@ impl<'a, 'b> Session<'a, 'b> {
         }
     }
 
-    /// Prepares the server for a request. The timers that have fired finish their work first.
+    /// Stops the application server's timers before it gets a request. Timers that have fired, or
+    /// are about to, finish their work first, so that their statements are not attributed to the
+    /// request.
     fn stop_timers(&mut self) -> Result<(), Failure> {
         self.is_serving = true;
         self.pause = PAUSES.0;
@@ -385,7 +409,8 @@ impl<'a, 'b> Session<'a, 'b> {
         }
     }
 
-    /// Lets the programs proceed. If they have not, pauses and returns the time that this has taken.
+    /// Lets the programs and their database connections make progress. If nothing has happened, it
+    /// sleeps briefly and returns the elapsed time. Otherwise it returns `None`.
     fn step(&mut self) -> Result<Option<Duration>, Failure> {
         self.progress.recording(self.tracker.stage());
         let start = Instant::now();
@@ -407,14 +432,16 @@ impl<'a, 'b> Session<'a, 'b> {
         Ok((!is_active).then(|| start.elapsed()))
     }
 
-    /// Returns the pause of a [`step`](Self::step) if a program is idle after it, and otherwise zero.
+    /// Returns the pause of a [`step`](Self::step) if a program is idle after it, and otherwise
+    /// zero.
     fn idle_part(&mut self, pause: Option<Duration>, program: ProgramId) -> Duration {
         let pause =
             pause.filter(|_| !self.live.awaits_server(program) && self.live.is_idle(program));
         pause.unwrap_or_default()
     }
 
-    /// Lets the server proceed until a condition holds or the patience ends. Returns whether it holds.
+    /// Lets the application server run until `condition` is true, or until one of the time limits
+    /// in `patience` is exceeded. Returns whether the condition became true.
     fn wait_for(
         &mut self,
         patience: Patience,

@@ -1,7 +1,8 @@
 //! Attributes statements to requests, and reads the rows before each request.
 //!
-//! Those are the rows that its handler sees, and only a statement shows which connection the handler
-//! uses. So they are read while the first one is held back.
+//! The rows must be those that the request's handler sees, which depends on the database, the
+//! schema and the transaction of its connection. Only a statement shows which connection the
+//! handler uses. So the rows are read while the proxy holds back the request's first statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,15 +23,15 @@ use crate::Dialect;
 use crate::route::{Routes, without_tokens};
 use crate::run::HttpRequest;
 
-/// A state, or why it cannot be read.
+/// The contents of a database, or why they cannot be read.
 type Rows = Result<Arc<State>, String>;
 
 /// The instance of the application that handles a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Instance {
-    /// The one that `--server` has started.
+    /// The application server that the command in `--server` has started.
     Server,
-    /// One within the tests.
+    /// An instance that runs inside a Node.js test process, as with supertest.
     InProcess(Worker),
 }
 
@@ -38,7 +39,9 @@ pub(super) enum Instance {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     pub(super) instance: Instance,
-    /// Its number in the journal, or `None` for the one request that the proxy has forwarded there.
+    /// The number of the request in the log that Rowlock's hooks in a Node.js test process write.
+    /// It is `None` for a request that came through Rowlock's HTTP proxy, which forwards only one
+    /// at a time to each instance.
     pub(super) call: Option<u64>,
 }
 
@@ -49,31 +52,36 @@ pub(super) struct Ending<'a> {
     pub(super) reply: Reply,
     /// Why it cannot be sent again, if that is so.
     pub(super) obstacle: Option<String>,
-    /// An operation that the server was denied during the request, which is an obstacle too.
+    /// Set if the sandbox has denied the application server an operation during the request. Like
+    /// `obstacle`, this keeps the request from being raced.
     pub(super) denial: Option<Reason>,
 }
 
-/// The observations of a request in progress.
+/// What the recorder has seen of a request in progress: its statements, and the rows before it.
 struct Watch {
-    /// The transactions that were open when it began, and so belong to the test.
+    /// The transactions that were already open when the request began, and so belong to the test
+    /// and not to the request.
     transactions: Vec<SessionId>,
-    /// The number of statements that the traffic command had sent by then.
+    /// The number of statements that the traffic command had sent when the request began.
     traffic_statements: u64,
     statements: Vec<Arc<str>>,
     outside_transaction: Vec<String>,
     before: Option<(Place, Rows)>,
-    /// Whether it has used a table. Until then, it may only be preparing a connection.
+    /// Whether the request has used a table, which makes `before` final. Earlier statements may
+    /// only be preparing a connection, for example by selecting a schema.
     is_settled: bool,
-    /// The positions of its test and of itself within that, once it has had a response.
+    /// The index of the request's test in `Tracker::tests`, and its own index within that test. It
+    /// is set once the request has had a response.
     position: Option<(usize, usize)>,
 }
 
-/// The test in which an instance has handled its latest request.
+/// The presumed test to which the latest request to one instance of the application belongs. It is
+/// used to decide whether the next request begins a new test.
 struct LatestTest {
     position: usize,
-    /// The rows after its latest request that had statements.
+    /// The rows after the test's latest request that sent any statements.
     after: Option<Rows>,
-    /// The number of statements that the traffic command had sent by then.
+    /// The number of statements that the traffic command had sent when `after` was read.
     traffic_statements: u64,
 }
 
@@ -86,13 +94,15 @@ pub(super) struct Tracker<'a> {
     /// The traffic command, once it has been started.
     pub(super) traffic: Option<ProgramId>,
     traffic_statements: u64,
-    /// The worker that has opened the connection from each port.
+    /// For each client port of a database connection, the Node.js test process or thread that has
+    /// opened it.
     owners: BTreeMap<u16, Worker>,
     /// The tables that exist before the traffic command runs, which the server will find in a race.
     setup: Option<Catalog>,
     /// The latest rows that have been read.
     rows: Rows,
-    /// Their place, until the next statement.
+    /// The database, schemas and transaction from which `rows` were read. It is reset by the next
+    /// statement, after which `rows` may be outdated.
     place: Option<Place>,
     watches: BTreeMap<Key, Watch>,
     latest_tests: BTreeMap<Instance, LatestTest>,
@@ -100,13 +110,16 @@ pub(super) struct Tracker<'a> {
     routes: Routes,
     /// The number of requests in `tests`.
     request_count: usize,
-    /// The requests, divided wherever the traffic command has changed the rows itself.
+    /// The requests, grouped into presumed tests. A new group begins wherever the traffic command
+    /// has changed rows directly in the database, as a test's setup does.
     pub(super) tests: Vec<Vec<Captured>>,
     /// The errors of the hooks in the Node.js processes of the tests.
     pub(super) hook_errors: BTreeSet<String>,
 }
 
-/// The rows of a place, in the tables in which the server will look for them.
+/// Reads the rows that one connection sees. If a test works in its own copy of the tables in
+/// another schema, the rows are assigned to the original tables, where the application server will
+/// look for them in a race.
 struct PlaceSource<'a, 'b> {
     reader: Reader<'a, 'b>,
     schemas: &'a [String],
@@ -138,7 +151,9 @@ impl Source for PlaceSource<'_, '_> {
     }
 }
 
-/// Returns whether some SQL only controls its session, and may thus change the place of its connection.
+/// Returns whether some SQL consists only of transaction control, `SET`, `SHOW` and `USE`. Such
+/// statements use no table, but may change which database, schema or transaction later statements
+/// see.
 fn controls_session(sql: &str, dialect: Dialect) -> bool {
     Statement::batch(sql, dialect).all(|statement| {
         statement.transaction_control().is_some() || statement.is(0, &["set", "show", "use"])
@@ -193,7 +208,8 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Reads the tables of the setup, and dumps them while no lock of a test can be in the way.
+    /// Reads the tables that the setup has created. This dumps the schema before the tests start,
+    /// while none of their locks can block the dump.
     pub(super) fn read_setup(&mut self, live: &mut Live<'_>) {
         let place = Place::default();
         self.setup = live
@@ -203,7 +219,9 @@ impl<'a> Tracker<'a> {
         self.rows = self.read(live, &place);
     }
 
-    /// Returns the current rows of a place.
+    /// Returns the rows that are currently visible in the database, schemas and transaction that
+    /// `place` describes. They are read again only if a statement has run since the last call, or
+    /// if the place differs.
     fn read(&mut self, live: &mut Live<'_>, place: &Place) -> Rows {
         if self.place.as_ref() != Some(place) || self.rows.is_err() {
             let rows = live.reader(place).and_then(|reader| {
@@ -233,7 +251,8 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Returns whether the traffic command has handled a request itself.
+    /// Returns whether any request was handled by an instance of the application inside the test
+    /// processes, instead of by the separate server.
     pub(super) fn has_worker(&self) -> bool {
         self.latest_tests.keys().any(|key| *key != Instance::Server)
     }
@@ -289,8 +308,9 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Returns whether the connection of the traffic command from a port may be that of a worker. A native
-    /// driver does not report its connections.
+    /// Returns whether the test process or thread `worker` may have opened the database connection
+    /// with this client port. If the owner is unknown, the result is true, because a native driver
+    /// does not report its connections.
     pub(super) fn may_own(&self, worker: &Worker, port: Option<u16>) -> bool {
         let owner = port.and_then(|port| self.owners.get(&port));
         owner.is_none_or(|owner| owner == worker)
@@ -305,7 +325,9 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Takes note of a statement that the server is about to receive.
+    /// Attributes a statement to the requests in progress that may have sent it, just before the
+    /// database server receives it. Before a request's first use of a table, this also reads the
+    /// rows.
     pub(super) fn inspect(&mut self, live: &mut Live<'_>, sent: &Sent) {
         self.read_journal(live);
         let mut watches = std::mem::take(&mut self.watches);
@@ -330,8 +352,9 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Reads the rows that a statement of a request is going to see, unless the request has those of that
-    /// place.
+    /// Reads the rows that the statement `sent` is about to see, and stores them as the rows before
+    /// its request. They are not read again if the request already has rows from the same database,
+    /// schemas and transaction.
     fn read_before(
         &mut self,
         live: &mut Live<'_>,
@@ -364,7 +387,8 @@ impl<'a> Tracker<'a> {
         watch.before = Some((place, rows));
     }
 
-    /// Adds a request to its test. That replaces an earlier ending of the same call.
+    /// Records a request that has ended, and adds it to its test. If the end of the same in-process
+    /// request has been reported before, that entry is replaced.
     pub(super) fn end(&mut self, live: &mut Live<'_>, key: &Key, ending: Ending<'_>) {
         let Some(mut watch) = self.watches.remove(key) else {
             return;
@@ -382,7 +406,7 @@ impl<'a> Tracker<'a> {
                 (test, self.tests[test].len() - 1)
             }
         };
-        // The client cannot have seeded rows for its next request yet.
+        // The rows are read now, before the client can have inserted rows for its next request.
         let after = watch.before.as_ref().map(|(at, _)| self.read(live, at));
         if let Some(latest) = self.latest_tests.get_mut(&key.instance)
             && after.is_some()
@@ -424,7 +448,8 @@ impl<'a> Tracker<'a> {
     fn capture(&mut self, watch: &Watch, ending: Ending<'_>) -> Captured {
         let request = ending.request;
         let path = request.path.split('?').next().unwrap_or_default();
-        // Any rows will do for a request that has not looked at them.
+        // A request that has sent no statement does not depend on the rows, so the most recently
+        // read ones are used.
         let rows = watch.before.as_ref().map_or(&self.rows, |(_, rows)| rows);
         let rows = ending.obstacle.map_or(rows.clone(), Err);
         let rows = rows.map_err(|cause| Reason::Obstacle {

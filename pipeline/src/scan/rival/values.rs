@@ -1,4 +1,5 @@
-//! Chooses the values in which a rival differs from its original.
+//! Chooses which values of a request to replace, and by what, in order to simulate the same request
+//! from a second user (a *rival*).
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -13,7 +14,8 @@ use rowlock_reports::scan::Replacement;
 
 use super::TableChange;
 
-/// The number of values in a swap, at most. Each costs a pass over every string of every run.
+/// The maximum number of values that are replaced in the copy of a request. Each requires a search
+/// through every string that is sent to or from the database in every run.
 const VALUES_MAX: usize = 16;
 
 /// A string of JSON, and the colon that follows it if it is the name of a member.
@@ -22,8 +24,9 @@ static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Returns the values that a request carries, without the names of its fields. `input` is that of a
-/// [`Captured`](super::super::capture::Captured) request with this route.
+/// Returns the values in a request's path parameters, query and body, without the names of its
+/// fields. `input` is the field of that name in a [`Captured`](super::super::capture::Captured)
+/// request, and `route` is that request's route.
 pub(in crate::scan) fn carried(input: &str, route: &str) -> Vec<String> {
     let (path, rest) = input.split_once(['?', '\n']).unwrap_or((input, ""));
     let is_parameter = |segment: &&str| !route.split('/').any(|fixed| fixed == *segment);
@@ -52,8 +55,9 @@ fn in_text(text: &str) -> Vec<String> {
     values.flat_map(|value| in_text(&value)).collect()
 }
 
-/// Returns whether a value can be told from a number, a flag or a time by its characters. A program may
-/// compute with those, and would get the same characters from a count or a clock.
+/// Returns whether a value is clearly text, and not a number, a Boolean or a time. Only text is
+/// safe to replace. A program may compute with the other types, and the same characters could also
+/// come from a counter or a clock.
 fn is_text(value: &str) -> bool {
     let mut has_time = false;
     replace_in_text(&value.into(), &mut |token| {
@@ -73,8 +77,9 @@ pub(super) fn has_string(cell: &Value, is_wanted: &dyn Fn(&str) -> bool) -> bool
     }
 }
 
-/// Returns a column in which a request has stored a phrase, as `table.column`. One that holds nothing else
-/// comes before one that quotes it, such as that of a log.
+/// Returns a column in which a request has stored a value, as `table.column`. A column that holds
+/// exactly this value is preferred to one that only contains it, such as the message of a log
+/// entry.
 fn column_with(changes: &[TableChange], phrase: &Phrase) -> Option<String> {
     let find = |is_wanted: &dyn Fn(&str) -> bool| {
         changes.iter().find_map(|change| {
@@ -110,8 +115,13 @@ impl<'a> Known<'a> {
     }
 }
 
-/// Returns a swap of the last `carried` values that are among the `changes` of a request and new to the
-/// database, with a description of each. A known value names something, and another would name nothing.
+/// Chooses the values to replace in the copy of a request, and a substitute for each. Returns the
+/// substitutions, and a description of each for the report.
+///
+/// A value from `carried` qualifies if the request has stored it (in `changes`), and if the
+/// database did not contain it before (`known`). A value that already exists refers to something,
+/// such as a team, and a substitute would refer to nothing. If too many values qualify, the last
+/// ones are taken.
 pub(super) fn choose(
     carried: &[String],
     changes: &[TableChange],
@@ -167,7 +177,8 @@ mod tests {
         }
     }
 
-    /// Returns what becomes of each carried value, if a request adds the `stored` rows to the `old` ones.
+    /// Returns what becomes of each carried value, if a request adds the `stored` rows to the `old`
+    /// ones.
     fn swapped(carried: &[&str], old: &[&str], stored: &[&str]) -> Vec<String> {
         let rows = |names: &[&str]| Vec::from_iter(names.iter().map(|&n| [Value::text(n)].into()));
         let tables = [Table {
