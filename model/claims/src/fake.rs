@@ -13,7 +13,7 @@ use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, Host, QueryResult, Row, Session, Task, Value,
 };
 
-/// A statement sent to the fake server.
+/// A call to the fake server: a statement, or the opening or closing of a session.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     /// The zero-based index of the call, counting connects.
@@ -87,8 +87,8 @@ impl FakeHost {
         }
     }
 
-    /// Returns and clears the call log, which has one line per call: `1 COMMIT`,
-    /// `2 UPDATE .. [7, x]`.
+    /// Returns and clears the call log, which has one line per call. A line consists of the
+    /// session's number, the SQL and any arguments, as in `1 COMMIT` or `2 UPDATE .. [7, x]`.
     pub(crate) fn take_log(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.state).log)
     }

@@ -15,7 +15,8 @@ use crate::primitives::{Mutex as RawMutex, MutexGuard as RawGuard};
 
 /// A blocking mutex for short critical sections that contain no await.
 ///
-/// It ignores poisoning, because the values that it protects here are updated in a single step.
+/// It ignores poisoning. This library updates the protected values in a single step, so a panic
+/// cannot leave one of them half changed.
 pub struct Lock<T>(RawMutex<T>);
 
 impl<T> Lock<T> {
@@ -141,7 +142,8 @@ struct SemaphoreState {
     free: usize,
     /// The waiters, in arrival order.
     queue: VecDeque<(u64, Waker)>,
-    /// The tickets of waiters that were granted a permit and have not been polled since.
+    /// The ids (tickets) of the waiters to which a released permit has been handed, but which have
+    /// not yet been polled to pick it up.
     granted: Vec<u64>,
     next_ticket: u64,
 }
@@ -231,7 +233,7 @@ impl Semaphore {
 #[must_use = "futures do nothing unless awaited"]
 pub struct Acquire<'a> {
     semaphore: &'a Semaphore,
-    /// The waiter's ticket, once it has joined the queue.
+    /// The id that identifies this waiter in the semaphore's queue. `None` while it is not waiting.
     ticket: Option<u64>,
 }
 
@@ -252,7 +254,8 @@ impl<'a> Future for Acquire<'a> {
                 }
                 false
             }
-            // This cannot overtake a waiter: released permits go directly to the queue.
+            // Taking a free permit cannot overtake a waiter. A released permit goes directly to the
+            // first waiter, so `free` is zero while there are waiters.
             None if state.free > 0 => {
                 state.free -= 1;
                 true
@@ -335,7 +338,8 @@ impl<T> fmt::Debug for Mutex<T> {
 pub struct MutexGuard<'a, T> {
     value: Option<T>,
     mutex: &'a Mutex<T>,
-    /// Released after the value is put back, because fields are dropped after `Drop::drop` runs.
+    /// The permit that keeps the mutex locked. Fields are dropped after `Drop::drop` has run, so it
+    /// is released only after the value is back in the mutex.
     _permit: Permit<'a>,
 }
 

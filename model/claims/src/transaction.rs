@@ -13,11 +13,14 @@ use crate::retry::Begin;
 /// An open transaction on any [`Session`]. It is a `Session` itself, and rolls back if it is dropped
 /// without [`commit`](Self::commit): on an early return, a panic or a cancellation.
 ///
-/// On every database, the transaction fails as a whole, as it does on PostgreSQL. After a statement
-/// has failed or its future has been dropped, nothing can be committed, and only `ROLLBACK TO` a
-/// savepoint is accepted. Otherwise MySQL would autocommit the statements that follow a deadlock.
-/// Transactions do not nest: statements that begin or end one are rejected. On MySQL and MariaDB,
-/// so are statements that commit implicitly, such as DDL, `TRUNCATE` and `LOCK TABLES`.
+/// On every database, one failed statement fails the whole transaction, as it does on PostgreSQL.
+/// After a statement has failed or its future has been dropped, nothing can be committed, and only
+/// `ROLLBACK TO` a savepoint is accepted. Without this rule, MySQL would autocommit the statements
+/// that follow a deadlock, because it has already rolled the transaction back.
+///
+/// Transactions do not nest, so statements that begin or end one are rejected. On MySQL and
+/// MariaDB, statements that commit implicitly are rejected too, such as DDL, `TRUNCATE` and
+/// `LOCK TABLES`.
 ///
 /// ```
 /// use rowlock_claims::query::query;
@@ -37,7 +40,8 @@ use crate::retry::Begin;
 pub struct Transaction<'s, S: Session> {
     session: &'s mut S,
     is_open: bool,
-    /// Whether a statement has failed, or has been sent and its result not seen.
+    /// Whether the last statement failed, or was sent but its result never arrived because its
+    /// future was dropped. While this is set, the transaction cannot commit.
     has_failed: bool,
 }
 
@@ -61,7 +65,8 @@ impl<'s, S: Session> Transaction<'s, S> {
 
     async fn start(session: &'s mut S, isolation: Option<Isolation>) -> Result<Self, DbError> {
         let begin = Begin::new(session.dialect(), isolation);
-        // The guard exists first, because `BEGIN` takes effect even if this future is dropped.
+        // Create the `Transaction` before sending `BEGIN`. If this future is dropped, `BEGIN` still
+        // takes effect, and dropping the `Transaction` then rolls it back.
         let transaction = Transaction {
             session,
             is_open: true,
@@ -89,7 +94,8 @@ impl<'s, S: Session> Transaction<'s, S> {
         }
     }
 
-    /// Rolls back and waits for the result, which dropping the transaction does not.
+    /// Rolls back and waits for the server's result. Dropping the transaction also rolls back, but
+    /// does not wait.
     ///
     /// # Errors
     /// Returns the error from the database. Nothing is committed in any case.
@@ -98,8 +104,11 @@ impl<'s, S: Session> Transaction<'s, S> {
         self.session.execute("ROLLBACK", &[]).await.map(drop)
     }
 
-    /// Rejects `sql` if the transaction has failed. Otherwise marks it as failed until the caller
-    /// has seen the statement succeed.
+    /// Checks that `sql` may be sent. It must not begin or end a transaction, and after a failed
+    /// statement it must be a `ROLLBACK TO` a savepoint.
+    ///
+    /// The transaction is then marked as failed in advance, and the caller clears the mark when the
+    /// statement succeeds. The mark therefore remains if the caller's future is dropped.
     fn admit(&mut self, sql: &str) -> Result<(), DbError> {
         reject_transaction_control(sql, self.dialect())?;
         if self.has_failed && !is_rollback_to_savepoint(sql, self.dialect()) {
@@ -110,7 +119,8 @@ impl<'s, S: Session> Transaction<'s, S> {
     }
 }
 
-/// Rejects SQL that would begin or end a transaction behind the back of its owner.
+/// Returns an error if `sql` would begin or end a transaction, including by an implicit commit on
+/// MySQL or MariaDB. Code that runs inside a transaction must leave that to the code that began it.
 pub(crate) fn reject_transaction_control(sql: &str, dialect: Dialect) -> Result<(), DbError> {
     if controls_transaction(sql, dialect) {
         let message = "only the owner of a transaction may end it; use a savepoint instead";
@@ -126,7 +136,8 @@ pub(crate) fn reject_transaction_control(sql: &str, dialect: Dialect) -> Result<
     Ok(())
 }
 
-/// See "Statements That Cause an Implicit Commit" in the MySQL manual.
+/// Returns whether a MySQL or MariaDB statement commits the open transaction as a side effect. See
+/// "Statements That Cause an Implicit Commit" in the MySQL manual.
 fn commits_implicitly(statement: &str, dialect: Dialect) -> bool {
     let words = leading_tokens(statement, dialect, 5);
     match Vec::from_iter(words.iter().map(String::as_str))[..] {
@@ -134,7 +145,8 @@ fn commits_implicitly(statement: &str, dialect: Dialect) -> bool {
         | ["CREATE", "OR", "REPLACE", "TEMPORARY", "TABLE"]
         | ["DROP", "PREPARE", ..]
         | [] => false,
-        // MariaDB's `ANALYZE` also explains queries.
+        // `ANALYZE TABLE` commits. MariaDB also has `ANALYZE SELECT` and similar statements, which
+        // only explain a query and do not commit.
         ["ANALYZE", next, ..] => {
             matches!(next, "TABLE" | "TABLES" | "LOCAL" | "NO_WRITE_TO_BINLOG")
         }
@@ -183,8 +195,8 @@ impl<S: Session> Session for Transaction<'_, S> {
 impl<S: Session> Drop for Transaction<'_, S> {
     fn drop(&mut self) {
         if self.is_open {
-            // A session queues a statement when its future is first polled, and runs it even if the
-            // future is then dropped.
+            // `drop` cannot await, but one poll is enough. A session queues a statement when its
+            // future is first polled, and runs it even if the future is then dropped.
             let rollback = pin!(self.session.execute("ROLLBACK", &[]));
             let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
         }

@@ -45,9 +45,10 @@ struct Row {
     settled: u32,
 }
 
-/// Races a renewal against a settlement of the same row, both checked by token. The settlement must
-/// use the token that the renewal left in the row, whichever starts first and however the renewal
-/// ends.
+/// Races a lease renewal against the acknowledgment of the same job. Both take effect only if the
+/// row has the lease expiry that they expect. The acknowledgment must use the expiry that the
+/// renewal left in the row, whichever starts first. With `reply_lost`, the renewal fails before it
+/// reaches the server.
 fn extension_against_settlement(reply_lost: bool) {
     loom::model(move || {
         let slots = Arc::new(Slots::default());

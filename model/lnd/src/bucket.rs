@@ -1,4 +1,5 @@
-//! Two concurrent creators of the same bucket in a key-value store, on PostgreSQL and SQLite.
+//! Two transactions that concurrently create the same bucket, on PostgreSQL and SQLite. A bucket is
+//! a named container of keys in a key-value store, like a directory.
 //!
 //! ```sql
 //! CREATE TABLE kv (id bigserial PRIMARY KEY, parent_id bigint REFERENCES kv (id) ON DELETE CASCADE,
@@ -7,11 +8,14 @@
 //! CREATE UNIQUE INDEX kv_unp ON kv (key) WHERE parent_id IS NULL;
 //! ```
 //!
-//! There are two invariants: *a lost race is invisible to callers*, and *there is one creator*. A
-//! plain `INSERT` violates the first, because the loser gets a unique violation, which is not
-//! retried. A no-op upsert satisfies it. The second holds at REPEATABLE READ and SERIALIZABLE,
-//! where the loser is aborted, retries and finds the bucket. At READ COMMITTED both callers believe
-//! that they created it.
+//! There are two invariants:
+//!
+//! * *A caller that loses the race gets no database error.* A plain `INSERT` violates this, because
+//!   the second transaction gets a unique violation, which is not retried. An upsert that changes
+//!   nothing on a conflict satisfies it.
+//! * *Only one caller is told that it created the bucket.* This is true at REPEATABLE READ and
+//!   SERIALIZABLE, where the second transaction is aborted, is retried and finds the bucket. At
+//!   READ COMMITTED, the upsert succeeds for both callers, and both report that they created it.
 
 use std::sync::Arc;
 
@@ -31,7 +35,7 @@ pub enum InsertMode {
     Upsert,
 }
 
-/// A transaction that creates a bucket.
+/// A transaction that creates a bucket, a named container of keys in the key-value table `kv`.
 #[derive(Clone, Debug)]
 pub struct CreateBucket {
     /// The id of the parent bucket, or `None` for a top-level bucket.
@@ -49,7 +53,8 @@ pub struct CreateBucket {
 pub struct Bucket {
     /// The bucket's id.
     pub id: i64,
-    /// Whether this transaction believes that it created the bucket.
+    /// Whether this transaction found no bucket and therefore ran the insert. With an upsert at
+    /// READ COMMITTED, this can be true for two concurrent transactions.
     pub is_new: bool,
 }
 
@@ -125,7 +130,8 @@ impl CreateBucket {
     }
 }
 
-/// Extracts the bucket from a result. Fails if the row holds a value.
+/// Extracts the bucket from the first row of a result. Fails if that row has a non-null `value`,
+/// because it is then an ordinary key-value pair and not a bucket.
 fn bucket_from_result(
     result: &rowlock_model::QueryResult,
     is_new: bool,

@@ -1,4 +1,5 @@
-//! An in-memory index that outlives the transactions that read it.
+//! An in-memory cache of the table `tower_acked`. It outlives the transactions that read and change
+//! it, and is not rolled back with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +8,8 @@ use crate::sync::Lock;
 /// When a transaction's additions become visible in the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum CacheRule {
-    /// Immediately, even if the transaction then rolls back. The rolled-back addition stays in
-    /// memory, so the next attempt finds nothing to store.
+    /// Immediately, and the addition stays in the cache even if the transaction rolls back. This is
+    /// a bug: the retry finds the value in the cache, and so never inserts it into the database.
     Keep,
     /// Immediately, but the entry is evicted before each retry and after the last failure. The
     /// stored data is correct, but other tasks can see additions that are later rolled back.
@@ -18,11 +19,12 @@ pub enum CacheRule {
     PublishAfterCommit,
 }
 
-/// The key of a cache entry: a channel and a session. The entry holds the heights that the session
-/// has acknowledged for the channel.
+/// The key of a cache entry: the ids of a payment channel and of a watchtower session. The entry
+/// holds the heights (the numbers of the channel's states) that were acknowledged in that session.
 pub type Key = (i64, i64);
 
-/// A cache of acknowledged heights, shared by the tasks of a process.
+/// A cache of the channel states (heights) that the watchtower has acknowledged, for each channel
+/// and session. The tasks of a process share it.
 #[derive(Debug, Default)]
 pub struct RangeCache {
     state: Lock<State>,
@@ -31,12 +33,13 @@ pub struct RangeCache {
 #[derive(Debug, Default)]
 struct State {
     entries: BTreeMap<Key, BTreeSet<i64>>,
-    /// Incremented on each publication and eviction. A read that started before the increment may
-    /// be stale.
+    /// A counter that `publish` and `evict` increment. A database read that started before an
+    /// increment may be stale, so its result is not cached.
     generation: u64,
 }
 
-/// A token for a database read in progress; see [`RangeCache::finish_load`].
+/// The value of the cache's change counter when a database read began. [`RangeCache::finish_load`]
+/// uses it to detect that the result may be stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadToken(u64);
 
@@ -56,8 +59,8 @@ impl RangeCache {
         self.state.with(|state| LoadToken(state.generation))
     }
 
-    /// Caches an entry read from the database, unless a publication or eviction since the load
-    /// started may have made it stale.
+    /// Caches an entry read from the database. Does nothing if `publish` or `evict` has been called
+    /// since `begin_load` returned `token`, because the entry may then be stale.
     pub fn finish_load(&self, token: LoadToken, key: Key, heights: BTreeSet<i64>) {
         self.state.with(|state| {
             if state.generation == token.0 {
@@ -74,7 +77,9 @@ impl RangeCache {
         });
     }
 
-    /// Adds a committed height. An entry that is not cached gets the height when it is next loaded.
+    /// Adds a height to its cached entry, after the transaction that stored it has committed. If
+    /// the entry is not cached, it will include the height when it is next loaded from the
+    /// database.
     pub fn publish(&self, key: Key, height: i64) {
         self.state.with(|state| {
             state.generation += 1;

@@ -25,7 +25,7 @@ pub struct Graph {
     /// that held a connection while waiting for the mutex could deadlock with a mutex holder
     /// waiting for a connection.
     mutex: Option<Mutex<()>>,
-    /// The source node, which is never pruned.
+    /// The id of the graph's source node, which is never pruned, even if it has no edges.
     source: i64,
 }
 

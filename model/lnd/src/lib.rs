@@ -1,17 +1,19 @@
 //! A case study of read-modify-write transactions below SERIALIZABLE, each in a buggy and a correct
 //! variant.
 //!
-//! The transactions come from the store of a Lightning node, where the bugs were found:
+//! The transactions model the database code of lnd, a Lightning Network node:
 //!
 //! * [`link_node`]: write skew between opening and closing a channel.
 //! * [`graph`]: an edge whose node is pruned concurrently. An in-process mutex prevents this only
 //!   within one process.
-//! * [`bucket`]: a race between two creators of a key that partial unique indexes keep unique.
-//! * [`tower`]: acknowledgments that race with closing a channel. An index of the acknowledgments
-//!   is also cached in memory.
+//! * [`bucket`]: two transactions that insert the same key, which partial unique indexes keep
+//!   unique.
+//! * [`tower`]: acknowledgments from a watchtower (a backup server) that race with closing a
+//!   channel. An index of the acknowledgments is also cached in memory.
 //!
 //! This is ordinary service code that runs through [`retry::transaction`](rowlock_claims::retry)
-//! and is checked by the explorer. Variants are selected by values, not by separate code.
+//! and is checked by the model checker. The buggy and the correct variants share their code, and an
+//! option selects between them.
 //!
 //! [`Touch`] is the dummy write that makes two transactions conflict when each reads data that the
 //! other writes.
@@ -28,14 +30,16 @@ use rowlock_claims::retry::{RetryPolicy, TransactionBody, TransactionError, tran
 use rowlock_claims::sync;
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
-/// How a transaction materializes a conflict on a row that other transactions read.
+/// The kind of dummy write that a transaction makes to a row on which its decision depends. Two
+/// transactions that only read each other's rows can both commit (write skew). If both write
+/// (*touch*) the same row, they conflict. This is also known as materializing the conflict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Touch {
     /// Does nothing. Both transactions can commit, each based on its own reads.
     None,
-    /// Locks the row (`SELECT .. FOR UPDATE`). This is enough if a transaction reads again after
-    /// waiting. At REPEATABLE READ the waiter continues with its old snapshot, and the conflict
-    /// goes undetected.
+    /// Locks the row (`SELECT .. FOR UPDATE`). This is enough only if the transaction that waits
+    /// for the lock then reads the other one's changes. At REPEATABLE READ it continues with its
+    /// old snapshot, and the conflict goes undetected.
     Lock,
     /// Writes a column back unchanged. On PostgreSQL this creates a new row version, so the other
     /// transaction fails at REPEATABLE READ. On MySQL and MariaDB an update that changes nothing
@@ -46,7 +50,8 @@ pub enum Touch {
     Increment,
 }
 
-/// The row to touch: its table, its key, a column to write back unchanged, and a counter column.
+/// The row that a dummy write (`Touch`) applies to: its table, its key column and value, a column
+/// to write back unchanged, and a counter column to increment.
 struct TouchTarget<'a> {
     table: &'a str,
     key: (&'a str, Value),
@@ -55,7 +60,8 @@ struct TouchTarget<'a> {
 }
 
 impl Touch {
-    /// Touches the row, if it exists.
+    /// Makes this kind of dummy write to the row, if it exists, so that concurrent transactions
+    /// that write the row conflict with this one.
     async fn apply<S: Session>(self, session: &mut S, row: TouchTarget<'_>) -> Result<(), DbError> {
         let TouchTarget {
             table,
@@ -135,7 +141,7 @@ impl<H: Host> Store<H> {
         }
     }
 
-    /// Returns the host of the store's process.
+    /// Returns the [`Host`] through which the store opens connections and sleeps between retries.
     pub fn host(&self) -> &H {
         self.pool.host()
     }

@@ -1,5 +1,6 @@
-//! Write skew between opening a channel, which needs the peer's link node, and closing the peer's
-//! last channel, which removes it.
+//! Write skew between opening a payment channel and closing one. A *link node* is the row that
+//! describes a peer. Opening a channel needs the peer's link node, and closing the peer's last
+//! channel removes it.
 //!
 //! ```sql
 //! CREATE TABLE link_node (peer text PRIMARY KEY, body text NOT NULL, writes int NOT NULL);
@@ -7,9 +8,10 @@
 //! ```
 //!
 //! The invariant is that *every open channel has a link node*. The opener reads the node and writes
-//! the channel; the closer reads the channels and deletes the node. Unless the opener applies a
-//! [`Touch`] to the node, both commit at READ COMMITTED and REPEATABLE READ. At READ COMMITTED no
-//! touch helps, because it comes after the deciding read.
+//! the channel; the closer reads the channels and deletes the node. Unless the opener makes a dummy
+//! write ([`Touch`]) to the node, both commit at READ COMMITTED and REPEATABLE READ. At READ
+//! COMMITTED no dummy write helps, because each transaction has already made the read on which its
+//! decision depends.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,14 +21,16 @@ use rowlock_model::{Session, Value};
 
 use crate::{Touch, TouchTarget, query};
 
-/// A transaction that adds a channel, and the peer's link node if it is missing.
+/// A transaction that adds a channel to a peer. It also inserts the peer's row in `link_node` if
+/// that is missing.
 #[derive(Clone, Debug)]
 pub struct OpenChannel {
     /// The channel id.
     pub channel: i64,
     /// The peer's name.
     pub peer: Arc<str>,
-    /// How to touch the link node if it already exists.
+    /// The dummy write to make to the peer's row in `link_node` if it already exists, so that this
+    /// transaction conflicts with one that deletes the row.
     pub touch: Touch,
 }
 
@@ -61,7 +65,8 @@ impl<S: Session> TransactionBody<S> for OpenChannel {
     }
 }
 
-/// A transaction that removes a channel, and the peer's link node if no channel remains.
+/// A transaction that removes a channel. It also deletes the peer's row in `link_node` if the peer
+/// has no channel left.
 #[derive(Clone, Debug)]
 pub struct CloseChannel {
     /// The channel id.

@@ -1,6 +1,11 @@
-//! A watchtower client. Sessions commit updates for channels, the tower acknowledges them, and a
-//! session can be deleted once its channels are closed. An index of acknowledgments is cached in
-//! memory.
+//! The database of a watchtower client. A watchtower (*tower*) is a server that keeps backups of
+//! the states of payment channels. Each state of a channel has a number, its *height*.
+//!
+//! The client sends each state as an *update* within a *session*, which here is its agreement with
+//! the tower, not a database connection. It first *commits* the update, that is, stores it as
+//! pending, and later stores the tower's acknowledgment. A session can be deleted once its channels
+//! are closed, and to *evaluate* a session is to check that. An index of the acknowledgments is
+//! cached in memory.
 //!
 //! ```sql
 //! CREATE TABLE tower_channel (id bigint PRIMARY KEY, db_id bigint NOT NULL, closed_height bigint, writes int NOT NULL);
@@ -13,13 +18,14 @@
 //!
 //! Invariants:
 //!
-//! * *Evaluated after close:* a session with an acknowledged update for a channel is evaluated at
-//!   least once after that channel closes. Both sides maintain this with a [`Touch`] of the
-//!   channel's row.
-//! * *A deletable session has no pending updates:* none of its updates is committed but
-//!   unacknowledged. Committing an update writes the session's row and is rejected for a deletable
-//!   session, and closing a channel touches the session's row.
-//! * *Acknowledged implies stored,* and *no dirty read of the cache:* see [`CacheRule`].
+//! * A session with an acknowledged update for a channel is evaluated at least once after that
+//!   channel closes. To ensure this, the acknowledgment and the close both make a dummy write
+//!   ([`Touch`]) to the channel's row.
+//! * A deletable session has no pending updates, which are committed but not acknowledged.
+//!   Committing an update writes the session's row and is rejected for a deletable session, and
+//!   closing a channel makes a dummy write to the session's row.
+//! * Every acknowledged update is stored, and the cache reports only committed data. See
+//!   [`CacheRule`].
 //!
 //! Here a session is closable when it has no unacknowledged updates and all its channels are
 //! closed. The limit on a session's total number of updates is not modeled.
@@ -33,7 +39,7 @@ use rowlock_model::{DbError, Host, Session, Value};
 use crate::cache::{CacheRule, Key, RangeCache};
 use crate::{Store, Touch, TouchTarget, query, scalar_int};
 
-/// When the index mutex is locked.
+/// When a task locks the in-process mutex that protects the cache of acknowledgments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum MutexOrder {
     /// Never. The cache is correct without it.
@@ -41,23 +47,27 @@ pub enum MutexOrder {
     Never,
     /// Always before acquiring a connection.
     BeforeConnection,
-    /// An acknowledgment locks it inside its transaction, while a cache fill locks it before its
-    /// transaction. If the pool is exhausted they deadlock, and the database cannot detect it.
+    /// A task that stores an acknowledgment locks the mutex inside its transaction, while a task
+    /// that fills the cache locks it before it acquires a connection. If the pool is exhausted, one
+    /// holds a connection and waits for the mutex, and the other holds the mutex and waits for a
+    /// connection. The database cannot detect this deadlock.
     InsideTransaction,
 }
 
-/// Options that select the client's variant.
+/// Options that select between the buggy and the correct variants of the watchtower client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TowerOptions {
-    /// How to materialize conflicts between transactions.
+    /// The kind of dummy write with which transactions that would otherwise cause write skew are
+    /// made to conflict.
     pub touch: Touch,
     /// When acknowledgments become visible in the cache.
     pub cache: CacheRule,
-    /// When the index mutex is locked.
+    /// When a task locks the in-process mutex that protects the cache of acknowledgments.
     pub mutex: MutexOrder,
 }
 
-/// A process's watchtower client, shared among its tasks.
+/// The client of a watchtower, a server that keeps backups of the states of payment channels. The
+/// tasks of a process share one client.
 #[derive(Debug, Default)]
 pub struct Tower {
     options: TowerOptions,
@@ -80,18 +90,20 @@ pub enum TowerError {
     /// The tower reports having applied fewer updates than before.
     #[error("the tower has applied fewer updates than it reported before")]
     LastAppliedReversion,
-    /// The session is deletable and accepts no more updates.
+    /// The watchtower session has been marked as deletable because its channels are closed, so it
+    /// accepts no more updates.
     #[error("the session can be deleted")]
     SessionClosable,
-    /// The acknowledged update was never committed.
+    /// The acknowledgment is for an update that is not stored as pending in `tower_committed`.
     #[error("no such committed update")]
     NoCommittedUpdate,
 }
 
-/// The tower's acknowledgment of an update.
+/// The watchtower's confirmation that it has received an update, which is the backup of one state
+/// of a payment channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The session id.
+    /// The id of the watchtower session in which the update was sent.
     pub session: i64,
     /// The update's sequence number.
     pub seq: i64,
@@ -99,7 +111,7 @@ pub struct Ack {
     pub last_applied: i64,
     /// The channel that the update belongs to.
     pub channel: i64,
-    /// The update's height in the channel.
+    /// The number (height) of the channel state that the update backs up.
     pub height: i64,
 }
 
@@ -120,8 +132,9 @@ impl Tower {
         }
     }
 
-    /// Commits the next update of a session and returns the last sequence number that the tower has
-    /// applied.
+    /// Stores the update with the sequence number `seq` as pending in a watchtower session, until
+    /// the tower acknowledges it. `seq` must be the session's next number. Returns the last
+    /// sequence number that the tower has applied.
     ///
     /// # Errors
     /// Fails with a [`TowerError`], or with the transaction's error.
@@ -159,7 +172,8 @@ impl Tower {
         result
     }
 
-    /// Returns whether a height is acknowledged, using the cache if the entry is loaded.
+    /// Returns whether the watchtower has acknowledged the channel state with the number `height`,
+    /// for the channel and session in `key`. Reads the database only if the entry is not cached.
     ///
     /// # Errors
     /// Returns the transaction's error.
@@ -222,7 +236,8 @@ fn session_row(id: i64) -> TouchTarget<'static> {
     }
 }
 
-/// A transaction that reads the acknowledged heights for a key.
+/// A transaction that reads the numbers (heights) of the acknowledged channel states for one
+/// channel and session.
 struct LoadHeights(Key);
 
 async fn read_heights<S: Session>(session: &mut S, key: Key) -> Result<BTreeSet<i64>, DbError> {
@@ -342,8 +357,8 @@ impl<S: Session> TransactionBody<S> for AckUpdate<'_> {
 }
 
 impl AckUpdate<'_> {
-    /// Adds the height to the index. It is stored only if this process's view of the index does not
-    /// contain it.
+    /// Records the acknowledged height in `tower_acked`, unless the cached entry for its channel
+    /// and session already contains it. If there is no cached entry, the table is read instead.
     async fn add_to_index<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         let tower = self.tower;
         let ack = self.ack;
@@ -351,7 +366,8 @@ impl AckUpdate<'_> {
         let key = (ack.channel, ack.session);
         let publishes = tower.options.cache == CacheRule::PublishAfterCommit;
         let cached = match tower.cache.get(key) {
-            // Published entries may be newer than this transaction's snapshot, but never older.
+            // A cached entry may include heights that were committed after this transaction took
+            // its snapshot.
             Some(cached) => cached,
             None => {
                 let token = tower.cache.begin_load();
@@ -382,8 +398,9 @@ impl AckUpdate<'_> {
     }
 }
 
-/// Checks whether a session is deletable now that one of its channels is closed, and records the
-/// result.
+/// Checks whether the watchtower session `id` can be deleted now that `channel` is closed, and
+/// returns the answer. It can if it has no pending updates and all its channels are closed. The
+/// check is recorded in `tower_evaluated`, and a deletable session in `tower_closable`.
 async fn evaluate<S: Session>(
     session: &mut S,
     id: i64,
@@ -434,8 +451,9 @@ impl<S: Session> TransactionBody<S> for CloseChannel {
         let sql = "SELECT DISTINCT session FROM tower_acked WHERE channel = $1 ORDER BY session";
         let sessions = query(session, sql, std::slice::from_ref(&channel)).await?;
         self.touch.apply(session, channel_row(self.channel)).await?;
-        // This write stands in for the insertion of a new row: without the touch, it would not
-        // conflict with an acknowledgment that read the channel as open.
+        // This update models the insertion of a new row. Without the dummy writes, it does not
+        // conflict with a concurrent acknowledgment, which only reads the channel and sees it as
+        // open.
         let sql = "UPDATE tower_channel SET closed_height = $1 WHERE id = $2";
         query(session, sql, &[self.height.into(), channel]).await?;
         let ids = sessions.rows.iter().filter_map(|row| row.first()?.as_int());

@@ -51,7 +51,8 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
     });
 }
 
-/// Evicting an entry while a reader fills the cache does not restore a rolled-back height.
+/// If an entry is evicted while a reader fills the cache, a value whose transaction was rolled back
+/// does not reappear in it.
 #[test]
 fn loom_an_evicted_height_does_not_come_back() {
     loom::model(|| {

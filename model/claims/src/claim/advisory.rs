@@ -1,17 +1,20 @@
 //! The advisory strategy: a row is claimed by taking a session-level advisory lock on its key.
 //!
-//! While a delivery's connection is alive, no other worker processes a row with the same key. This
-//! does not depend on any clock, and no transaction stays open. A crash frees the key as soon as
-//! the server detects the disconnect, and uses up one attempt. Each in-flight delivery occupies one
-//! connection. The strategy does not work through a transaction-mode pooler, because the lock and
-//! the unlock can run on different server connections.
+//! While the connection that claimed a job is alive, no other worker processes a row with the same
+//! key. This does not depend on any clock, and no transaction stays open. A crash frees the key as
+//! soon as the server detects the disconnect, and uses up one attempt. Each job being processed
+//! occupies one connection. The strategy does not work through a transaction-mode pooler, because
+//! the lock and the unlock can run on different server connections.
 //!
 //! SQLite has no advisory locks, so keys are locked within the process ([`KeyTable`]). Two
 //! processes that share a database file do not exclude each other.
 //!
-//! A settlement needs no token: it runs on the connection that holds the lock, and the lock is
-//! released afterward. The strategy emits these events ([`Host::emit`]): `claimed` (id, attempt,
-//! null, host clock in microseconds), followed by `settled` (id, settlement) or `left`.
+//! Unlike with a lease, storing a job's outcome (its settlement) needs no token to prove ownership.
+//! It runs on the connection that holds the lock, and the lock is released afterward.
+//!
+//! The strategy emits these events ([`Host::emit`]): `claimed` (id, attempt, null, host clock in
+//! microseconds), followed by `settled` (id, settlement), or by `left` if the worker gave the job
+//! up without a confirmed settlement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +34,8 @@ use super::trace::{self, claim_span, settle_span, traced};
 use crate::retry::Begin;
 use crate::sync::Lock;
 
-/// The time allowed for releasing a dropped delivery before its connection is closed instead.
+/// How long the background task may take to unlock the key of a job that was dropped without an
+/// outcome. After that, the job's connection is closed instead, which also releases the lock.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Options for an advisory queue.
@@ -39,15 +43,21 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct AdvisoryOptions {
     /// The clock that decides when a row is due and timestamps its completion.
     pub clock: Clock,
-    /// The group to claim from, if the table has a group column.
+    /// The value that a row must have in the table's group column to be claimed by this queue.
+    /// Ignored if the table has no group column.
     pub group: Option<Value>,
-    /// Over-fetches candidates instead of filtering out locked keys in the query. On PostgreSQL
-    /// this avoids probes that briefly make other claimers' lock attempts fail.
+    /// By default, the query that looks for jobs tests (probes) each row's advisory lock, and skips
+    /// the rows whose key is locked. If this is set, it does not, and instead fetches one extra row
+    /// for each job that this queue is already processing.
+    ///
+    /// On PostgreSQL the test briefly takes a shared lock, which can make another worker's attempt
+    /// to lock that key fail. This option avoids that.
     pub without_probe: bool,
-    /// SQLite only: the keys locked by this process. Share one table among all queues on the same
-    /// file.
+    /// SQLite only: the in-memory set of the keys that this process has locked, which replaces
+    /// advisory locks. Give all queues on the same database file clones of one `KeyTable`.
     pub keys: KeyTable,
-    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
+    /// A deliberate bug to inject, for testing that the model checker finds it. This is always
+    /// `None` unless the `mutations` feature is enabled.
     pub mutation: Option<Mutation>,
 }
 
@@ -65,14 +75,15 @@ struct Shared<H: Host> {
     state: Lock<State<H>>,
 }
 
-/// Mutable state shared by the queue and its deliveries.
+/// Mutable state shared by an advisory queue and its claimed jobs.
 struct State<H: Host> {
     closed: bool,
-    /// The held locks, by delivery number.
+    /// The connections that hold the locks of claimed jobs, each with the `number` of the
+    /// `AdvisoryDelivery` that it belongs to.
     held: Vec<(u64, HeldLock<H>)>,
     next: u64,
-    /// The number of in-flight deliveries, including those with an open transaction, which own
-    /// their lock and are not in `held`.
+    /// The number of jobs that are claimed and not yet finished. This can exceed the length of
+    /// `held`, because a job whose handler has begun a transaction keeps its connection itself.
     in_flight: usize,
 }
 
@@ -150,13 +161,15 @@ pub(super) fn is_true(result: &QueryResult) -> bool {
 /// The outcome of trying to claim one candidate row.
 enum TakeOutcome<H: Host> {
     Claimed(Job, HeldLock<H>),
-    /// The key is locked by another session, or the row has been settled in the meantime. Holds the
-    /// connection if it is reusable.
+    /// The row was not claimed, because another session has locked its key, or because it is no
+    /// longer claimable, for example after another worker has finished it. Holds the connection if
+    /// that is reusable.
     Skipped(Option<Pooled<H>>),
 }
 
 impl<H: Host> Advisory<H> {
-    /// Opens a queue on `table`. Each in-flight delivery uses one connection from `pool`.
+    /// Opens a queue on `table`. Each claimed job occupies one connection from `pool` until it is
+    /// finished.
     ///
     /// # Errors
     /// Returns [`ClaimError::Declaration`] if the table lacks something that the strategy or an
@@ -191,13 +204,15 @@ impl<H: Host> Advisory<H> {
         &self.shared.pool
     }
 
-    /// Claims up to `limit` rows with distinct keys, in claim order. Waits only for the first
-    /// connection; further rows are claimed only while the pool has spare connections. If a
-    /// further connection cannot be opened, returns the rows claimed so far.
+    /// Claims up to `limit` rows with distinct lock keys, ordered by priority, then due time, then
+    /// id. Each row needs its own connection. This waits only for the first connection, and claims
+    /// further rows only while the pool has spare connections. If a further connection cannot be
+    /// opened, it returns the rows claimed so far.
     ///
     /// # Errors
-    /// On any error, rows already claimed by this call are released, and their attempts stay
-    /// counted. After [`ClaimError::Ambiguous`], one more attempt may have been counted.
+    /// On any error, the rows already claimed by this call are released, but their attempt counters
+    /// stay incremented. After [`ClaimError::Ambiguous`], the counter of one more row may have been
+    /// incremented.
     pub async fn claim(&self, limit: u32) -> Result<Vec<AdvisoryDelivery<H>>, ClaimError> {
         let span = claim_span(ClaimStrategy::Advisory, &self.shared.table, limit);
         traced(span, self.claim_jobs(limit)).await
@@ -217,8 +232,8 @@ impl<H: Host> Advisory<H> {
             if deliveries.len() >= limit as usize {
                 break;
             }
-            // Skip a second row with the same key: one session would take the lock twice, or the
-            // claim would block itself.
+            // Skip a row whose key this call has already locked. The connection of the earlier row
+            // holds that lock, and jobs with the same key must not be processed together.
             if keys.contains(&key) {
                 continue;
             }
@@ -262,7 +277,8 @@ impl<H: Host> Advisory<H> {
         let mut params = shared.params();
         params.limit = i64::from(limit);
         if !shared.statements.probes {
-            // The query cannot exclude in-flight keys, so fetch enough extra rows to skip them.
+            // The query does not skip locked keys, so it also returns the rows that this process is
+            // already working on. Fetch that many extra rows.
             let in_flight = shared.state.with(|state| state.in_flight);
             let in_flight = in_flight.max(shared.options.keys.held_count());
             params.limit = params.limit.saturating_add(in_flight as i64);
@@ -382,8 +398,9 @@ impl<H: Host> Advisory<H> {
         }
     }
 
-    /// Closes the queue and releases its keys by closing their connections. Afterward, only
-    /// deliveries with an open transaction can still be settled.
+    /// Closes the queue, and releases the locks of its claimed jobs by closing their connections. A
+    /// job whose handler has an open transaction keeps its connection, so only such jobs can still
+    /// be acknowledged or retried.
     pub fn close(&self) {
         let held = self.shared.state.with(|state| {
             state.closed = true;
@@ -414,15 +431,17 @@ impl<H: Host> std::fmt::Debug for Advisory<H> {
     }
 }
 
-/// An in-flight job and the lock on its key. If it is dropped without being settled, the key is
-/// released in the background and the row is redelivered.
+/// A claimed job and the advisory lock on its key. Finish it by *settling* it, which stores an
+/// outcome such as an acknowledgment or a retry. If it is dropped without that, the key is released
+/// in the background and the job is delivered again.
 pub struct AdvisoryDelivery<H: Host> {
     shared: Arc<Shared<H>>,
     job: Job,
     number: u64,
     /// The connection that holds the lock, while the handler has a transaction open on it.
     transaction: Option<HeldLock<H>>,
-    /// Whether the delivery is still unsettled.
+    /// Whether the job still needs an outcome. False once `settle` has begun to store one, even if
+    /// that then fails.
     unsettled: bool,
 }
 
@@ -442,12 +461,14 @@ impl<H: Host> AdvisoryDelivery<H> {
         })
     }
 
-    /// Begins a transaction on the connection that holds the lock, and returns that connection. An
-    /// [`ack`](Settlement::Ack) commits the transaction together with the settlement; any other
-    /// settlement rolls it back first. The caller must not end the transaction.
+    /// Begins a transaction on the connection that holds the lock, and returns that connection for
+    /// the handler's own writes. Settling the job with an [`ack`](Settlement::Ack) commits those
+    /// writes together with the acknowledgment. Any other outcome rolls them back first. The caller
+    /// must not end the transaction.
     ///
     /// # Errors
-    /// Returns [`ClaimError::Closed`] if the queue is closed. A database error ends the delivery.
+    /// Returns [`ClaimError::Closed`] if the queue is closed. After a database error, the
+    /// connection is closed, which releases the lock, and the job will be delivered again.
     pub async fn transaction(
         &mut self,
         isolation: Option<Isolation>,
@@ -466,16 +487,16 @@ impl<H: Host> AdvisoryDelivery<H> {
         }
     }
 
-    /// Settles the delivery on the connection that holds the lock, commits, and then releases the
-    /// key.
+    /// Stores the job's outcome, such as an acknowledgment or a retry, on the connection that holds
+    /// the lock. Then commits, and releases the lock.
     ///
     /// # Errors
     /// * [`ClaimError::Closed`]: the queue is closed, or the delivery is already settled.
     /// * [`ClaimError::RowGone`]: the row was deleted by a session that ignores the lock.
     /// * [`ClaimError::Ambiguous`]: the outcome is unknown.
     ///
-    /// In every case the key is released, and the row is redelivered if the settlement did not take
-    /// effect.
+    /// After any of these errors the key is released, and the job is delivered again if its outcome
+    /// was not stored. After [`ClaimError::Declaration`], the job is still held.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         let span = settle_span(&self.job, settlement);
         traced(span, self.settle_job(settlement)).await
@@ -520,8 +541,8 @@ impl<H: Host> AdvisoryDelivery<H> {
         result
     }
 
-    /// Implements the `UnlockBeforeSettle` mutation: releases the key first, then settles on
-    /// another connection.
+    /// Implements the deliberate bug `UnlockBeforeSettle`: releases the lock first, and then stores
+    /// the job's outcome on a connection from the pool.
     async fn settle_unlocked(
         &mut self,
         held: HeldLock<H>,
@@ -539,7 +560,9 @@ impl<H: Host> AdvisoryDelivery<H> {
         self.finish_settlement(result, settlement)
     }
 
-    /// Interprets the result of a settlement and emits the matching event.
+    /// Interprets `result`, the number of rows affected by storing the job's outcome. It is a
+    /// success if one row was affected or there was nothing to write (`None`). Emits the event
+    /// `settled` for a success, and `left` otherwise.
     fn finish_settlement(
         &self,
         result: Result<Option<u64>, ClaimError>,

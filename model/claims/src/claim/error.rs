@@ -1,4 +1,5 @@
-//! Errors of claims and settlements, and how a caller should recover from them.
+//! Errors from claiming a job or storing its outcome (settling it), and how a caller should recover
+//! from them.
 
 use std::sync::Arc;
 
@@ -12,13 +13,14 @@ use super::version::Version;
 pub enum Phase {
     /// Claiming rows.
     Claim,
-    /// Settling a row.
+    /// Writing the outcome of a job, such as its acknowledgment or its release for a retry.
     Settle,
-    /// Committing a settlement.
+    /// Committing the transaction that wrote the outcome of a job.
     Commit,
 }
 
-/// An error from claiming or settling a job.
+/// An error from claiming a job, or from settling it, that is, storing an outcome such as an
+/// acknowledgment or a retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
@@ -30,16 +32,18 @@ pub enum ClaimError {
     /// stays leased.
     #[error(transparent)]
     Database(DbError),
-    /// The lease was taken over by another worker or released, so the handler's work may be
-    /// repeated. Do not settle again.
+    /// This worker no longer holds the job's lease, because another worker has taken the job over
+    /// or the lease was released. The handler's work may be repeated. Do not try to acknowledge or
+    /// retry the job again. This is also the error for settling a leased job a second time.
     #[error("the lease was lost")]
     LeaseLost,
-    /// Row-lock and advisory strategies: the row no longer exists. Either the lock was not held, or
-    /// another session ignores it.
+    /// Row-lock and advisory strategies: the statement that stores the job's outcome found no row.
+    /// Either the lock was not held, or another session deleted the row without taking the lock. A
+    /// row-lock batch also returns this for an index that is out of range or already settled.
     #[error("the claimed row no longer exists")]
     RowGone,
-    /// Row-lock strategy: the transaction had already failed, so the server turned `COMMIT` into
-    /// `ROLLBACK`. Nothing was stored, and the rows will be redelivered.
+    /// An earlier statement of the job's transaction had failed, so the transaction was rolled back
+    /// instead of committed. Nothing was stored, and the jobs will be delivered again.
     #[error("the transaction had failed and was rolled back")]
     RolledBack,
     /// The connection was lost with a statement in flight, so the operation may or may not have
@@ -65,13 +69,15 @@ pub enum ClaimError {
         /// The name of the requested claim strategy.
         strategy: &'static str,
     },
-    /// The queue is closed.
+    /// The queue is closed. With the advisory strategy, this is also the error for settling a job a
+    /// second time.
     #[error("the queue is closed")]
     Closed,
     /// The table declaration is invalid or does not support the requested operation.
     #[error(transparent)]
     Declaration(#[from] DeclarationError),
-    /// The table's contents contradict its declaration. Holds a description of the mismatch.
+    /// The database returned data that the queue cannot use, typically because the table does not
+    /// match its declaration. Holds a description of the problem.
     #[error("the table does not match its declaration: {0}")]
     InvalidData(Arc<str>),
 }
@@ -81,9 +87,11 @@ pub enum ClaimError {
 pub enum Recovery {
     /// Retry the same operation after a pause.
     TryAgain,
-    /// Abandon the delivery: its row has been or will be redelivered. Handlers must tolerate this.
+    /// Stop working on the job. It has been or will be delivered to a worker again, so its handler
+    /// may run twice.
     Redelivered,
-    /// Abandon the delivery: its row may or may not be redelivered.
+    /// Stop working on the job. It is unknown whether its outcome was stored, so it may or may not
+    /// be delivered to a worker again.
     MaybeRedelivered,
     /// Retrying will not help: the program or the table must be fixed, or the queue is closed.
     GiveUp,
@@ -126,7 +134,9 @@ impl ClaimError {
         }
     }
 
-    /// Returns the error for a settlement under a lock that affected `rows` rows instead of one.
+    /// Returns the error for a statement that should have stored the outcome of one locked job, but
+    /// affected `rows` rows. Zero means that the row is gone, and more mean that its id is not
+    /// unique.
     pub(super) fn unexpected_row_count(rows: u64) -> ClaimError {
         match rows {
             0 => ClaimError::RowGone,

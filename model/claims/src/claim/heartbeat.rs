@@ -13,10 +13,12 @@ use super::slot::SlotKey;
 use super::sql::Params;
 use super::trace::{self, Redacted};
 
-/// Renews the leases of all held deliveries every half lease period, until the task is aborted.
+/// Renews the leases of all jobs that the queue has claimed and still holds, every half lease
+/// period, until the task is aborted.
 ///
-/// Ticks are counted from when the queue was opened, not from each claim. A round that overruns
-/// delays the next tick, and missed ticks are skipped.
+/// The period is counted from when the queue was opened, not from each claim. If a round of
+/// renewals takes longer than the period, the next round starts as soon as it ends, and no extra
+/// rounds are run to catch up.
 pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
     let host = shared.pool.host().clone();
     let period = shared.options.lease.half();
@@ -38,9 +40,10 @@ pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
 /// Runs one renewal round on one connection, with one statement per row and the same new expiry for
 /// all rows.
 ///
-/// Slots are marked one at a time, so a settlement waits for at most the renewal of its own row. If
-/// a statement fails, its outcome is unknown: the delivery keeps its old token and the next round
-/// retries.
+/// Each job in `held` is marked as being renewed only while its own statement runs. A worker that
+/// acknowledges a job therefore waits for at most the renewal of that job. If a statement fails, it
+/// is unknown whether the lease was renewed, so the job keeps its old token and the next round
+/// tries again.
 async fn renew_leases<H: Host>(shared: &Shared<H>, held: Vec<SlotKey>) {
     let mut session = match shared.pool.acquire().await.map_err(ClaimError::Connect) {
         Ok(session) => session,
@@ -96,7 +99,8 @@ async fn is_still_held<H: Host>(
     let prove = &shared.statements.verify;
     match shared.exec(session, "prove", prove, params).await {
         Ok(result) => !result.rows.is_empty(),
-        // Unknown: keep the token, and check again in the next round.
+        // It is unknown whether the lease is held. Assume that it is, and let the next renewal find
+        // out.
         Err(_) => true,
     }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use crate::sync::Lock;
 
-/// The set of keys locked by this process's deliveries.
+/// The advisory keys that this process has locked for the jobs that it is working on. SQLite has no
+/// advisory locks, so this in-memory set replaces them.
 ///
-/// All queues of a process that use the same database file must share one table; clones refer to
-/// the same table. It does not exclude other processes: **use the lease strategy if several
+/// All queues of a process that use the same database file must share one `KeyTable`; clones refer
+/// to the same set. It does not exclude other processes: **use the lease strategy if several
 /// processes share a file.**
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {

@@ -3,14 +3,19 @@
 //! No connection is held while a handler runs. The row of a crashed process becomes claimable when
 //! its lease expires. As long as host clocks differ by less than half a lease:
 //!
-//! * At most one delivery of a row has an unexpired lease.
-//! * Only the lease holder can settle the row ([`TokenRule`]).
+//! * At most one worker has an unexpired lease on a row.
+//! * Only the lease holder can settle the row, for example acknowledge it ([`TokenRule`]).
 //! * A crash uses up one attempt, and the row is free again after the lease duration, rounded up to
 //!   a second, plus the clock skew.
 //!
-//! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
-//! lease expiry and host clock, both in microseconds), `extended` (id, new expiry), and then one of
-//! `settled`, `lost` and `left` (id, settlement).
+//! The strategy emits these events for logs and for the model checker's properties
+//! ([`Host::emit`]):
+//!
+//! * `claimed` (id, attempt, lease expiry and host clock, both in microseconds)
+//! * `extended` (id, new expiry), after a renewal
+//! * `settled` (id, settlement), when the job's outcome was stored
+//! * `lost` (id, operation), when a statement found that the lease is no longer held
+//! * `left` (id, operation), when the worker gave the job up without a confirmed settlement
 
 mod batch;
 
@@ -42,32 +47,37 @@ use crate::sync::Lock;
 pub struct LeaseOptions {
     /// How long a claim lasts without renewal. Defaults to 30 seconds.
     pub lease: LeaseDuration,
-    /// The token that a settlement must match to take effect.
+    /// How the holder of a lease is identified. Acknowledging, retrying or renewing a job takes
+    /// effect only if its row still has the token from the worker's claim.
     pub token: TokenRule,
     /// The clock that decides when leases expire and rows are due.
     pub clock: Clock,
-    /// The group to claim from, if the table has a group column.
+    /// The value that a row must have in the table's group column to be claimed by this queue.
+    /// Ignored if the table has no group column.
     pub group: Option<Value>,
     /// Makes the queue FIFO: only its first unfinished row is claimed, and only while none of its
-    /// rows has an unexpired lease. The queue is one group, or the whole table if there are no
-    /// groups.
+    /// rows has an unexpired lease. The queue consists of the rows of one group, or of the whole
+    /// table if it has no group column. The value selects how concurrent claims exclude each other.
     pub fifo: Option<FifoGuard>,
     /// Disables lease renewal. A handler that does not finish within one lease loses it.
     pub without_heartbeat: bool,
-    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
+    /// A deliberate bug to inject, for testing that the model checker finds it. This is always
+    /// `None` unless the `mutations` feature is enabled.
     pub mutation: Option<Mutation>,
 }
 
 /// A job queue that claims rows with leases.
 ///
-/// Dropping the queue stops lease renewal. Existing deliveries can still be settled.
+/// Dropping the queue stops lease renewal. Jobs that are already claimed can still be acknowledged
+/// or retried.
 pub struct Lease<H: Host> {
     shared: Arc<Shared<H>>,
-    /// The lock makes the queue `Sync`, which a task handle need not be.
+    /// The task that renews the leases, if it is running. It is behind a lock so that the queue is
+    /// `Sync` even if the task handle is not.
     heartbeat: Lock<Option<H::Task<()>>>,
 }
 
-/// State shared by the queue, its heartbeat task and its deliveries.
+/// State shared by a lease queue, the heartbeat task that renews its leases, and its claimed jobs.
 pub(super) struct Shared<H: Host> {
     pub(super) pool: Pool<H>,
     pub(super) statements: LeaseStatements,
@@ -99,7 +109,8 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    /// Executes a statement as a named step.
+    /// Executes a statement. `step` is a label that identifies it in the model checker's reports,
+    /// and does not affect the execution.
     pub(super) async fn exec(
         &self,
         session: &mut Pooled<H>,
@@ -113,7 +124,8 @@ impl<H: Host> Shared<H> {
             .await
     }
 
-    /// Returns the token of a newly claimed job.
+    /// Returns the token that identifies a new claim of a job: the lease expiry, and the value of
+    /// the row's fencing counter after the claim.
     fn token(&self, job: &Job, expiry_micros: i64) -> Token {
         Token {
             expiry_micros,
@@ -168,11 +180,11 @@ impl<H: Host> Lease<H> {
         &self.shared.pool
     }
 
-    /// Claims up to `limit` rows, in claim order.
+    /// Claims up to `limit` rows, ordered by priority, then due time, then id.
     ///
     /// # Errors
-    /// Returns [`ClaimError::Ambiguous`] if the connection was lost. Any rows that were claimed
-    /// regardless become claimable again when their leases expire.
+    /// Returns [`ClaimError::Ambiguous`] if the connection was lost and the claim may have taken
+    /// effect. If it did, its rows become claimable again when their leases expire.
     pub async fn claim(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
         let span = claim_span(ClaimStrategy::Lease, &self.shared.table, limit);
         traced(span, self.claim_jobs(limit)).await
@@ -202,7 +214,9 @@ impl<H: Host> Lease<H> {
                 jobs
             }
             Err(error) => {
-                // Close the connection if it might still hold a guard or have an open transaction.
+                // After an error, reuse the connection only if the claim is a single statement.
+                // Otherwise it might still hold the lock of a FIFO queue or have an open
+                // transaction, so it is dropped, which closes it.
                 if matches!(&error, ClaimError::Database(_)) && self.is_single_statement() {
                     session.put_back();
                 }
@@ -231,8 +245,9 @@ impl<H: Host> Lease<H> {
         statements.guard.is_none() && matches!(statements.claim, LeaseClaim::Single(_))
     }
 
-    /// Runs the claim as a single statement if possible. Otherwise runs it in a READ COMMITTED
-    /// transaction, after taking the guard if the queue is FIFO.
+    /// Leases rows and returns them as jobs, with a single statement if possible. Otherwise the
+    /// claim runs in a READ COMMITTED transaction. For a FIFO queue, that transaction first takes
+    /// the guard, the lock that lets only one worker at a time claim from the queue.
     async fn run_claim(
         &self,
         session: &mut Pooled<H>,
@@ -285,8 +300,8 @@ impl<H: Host> Lease<H> {
         }
         let release = shared.statements.guard.as_ref();
         if let Some(release) = release.and_then(|guard| guard.release.as_ref()) {
-            // Returns 0 if the guard was not held. On error, close the connection, which also
-            // releases the guard.
+            // The result is not checked, because it is 0 if this claim did not get the FIFO queue's
+            // lock. After an error, close the connection, which also releases the lock.
             let released = shared.exec(session, "unguard", release, params).await;
             if released.is_err() {
                 session.close_when_dropped();
@@ -296,8 +311,8 @@ impl<H: Host> Lease<H> {
     }
 
     /// Writes the lease into the rows that this transaction has locked, in one statement, and
-    /// returns the number of rows updated. No other session can have changed them, so this is all
-    /// or none; any other count is an error.
+    /// returns the number of rows updated. No other session can have changed the locked rows, so
+    /// the statement updates either all of them or none. Any other count is an error.
     async fn write_lease(
         &self,
         session: &mut Pooled<H>,
@@ -317,8 +332,9 @@ impl<H: Host> Lease<H> {
         Err(ClaimError::InvalidData(message.into()))
     }
 
-    /// Takes the FIFO guard, if any, and selects the rows in the open transaction. Returns `None`
-    /// if the guard is busy.
+    /// Runs the query that selects the rows to claim, in the open transaction. For a FIFO queue,
+    /// first tries to take the guard, the lock that lets only one worker at a time claim from the
+    /// queue. Returns `None` if another worker holds that lock.
     async fn select_rows(
         &self,
         session: &mut Pooled<H>,
@@ -343,8 +359,8 @@ impl<H: Host> Lease<H> {
             .map(Some)
     }
 
-    /// Stops claiming and lease renewal. Existing deliveries can still be settled while their
-    /// leases last.
+    /// Stops claiming and lease renewal. Jobs that are already claimed can still be acknowledged or
+    /// retried while their leases last.
     pub fn close(&self) {
         self.shared.closed.with(|closed| *closed = true);
         if let Some(heartbeat) = self.heartbeat.with(Option::take) {
@@ -367,13 +383,15 @@ impl<H: Host> std::fmt::Debug for Lease<H> {
     }
 }
 
-/// An in-flight job and its lease. If it is dropped without being settled, the row is released in
-/// the background.
+/// A claimed job and its lease. Finish it by *settling* it, which stores an outcome such as an
+/// acknowledgment or a retry. If it is dropped without that, a background task releases the lease,
+/// so that the job can be claimed again.
 pub struct LeaseDelivery<H: Host> {
     shared: Arc<Shared<H>>,
     job: Job,
     slot: SlotKey,
-    /// Whether the delivery is still unsettled, as far as this process knows.
+    /// Whether the job still needs an outcome. False once one was stored, or may have been stored
+    /// before the connection was lost, and after `forget`.
     unsettled: bool,
 }
 
@@ -383,8 +401,8 @@ impl<H: Host> LeaseDelivery<H> {
         &self.job
     }
 
-    /// Returns whether the heartbeat task found that the lease was lost. A handler can use this to
-    /// stop early.
+    /// Returns whether the lease is known to be lost, typically because a renewal in the background
+    /// found that another worker has taken the job over. A handler can use this to stop early.
     pub fn is_lost(&self) -> bool {
         self.unsettled && self.shared.slots.is_lost(self.slot)
     }
@@ -405,14 +423,17 @@ impl<H: Host> LeaseDelivery<H> {
         self.settle(Settlement::Retry).await
     }
 
-    /// Settles the delivery on a pooled connection, after waiting for any renewal in flight.
+    /// Stores the job's outcome, such as an acknowledgment or a retry, and ends the lease. This
+    /// uses a connection from the pool. If the lease is being renewed, it waits for the renewal
+    /// first.
     ///
-    /// If the connection is lost and the queue uses fencing tokens, the settlement is sent once
+    /// If the connection is lost and the queue uses fencing tokens, the statement is sent once
     /// more. The second attempt takes effect only if the first did not.
     ///
     /// # Errors
     /// * [`ClaimError::LeaseLost`]: this delivery no longer holds the row.
-    /// * [`ClaimError::Ambiguous`]: the outcome is unknown, and the delivery has ended.
+    /// * [`ClaimError::Ambiguous`]: it is unknown whether the outcome was stored. The lease is no
+    ///   longer renewed, and this delivery cannot be settled again.
     ///
     /// After any other error the delivery is still held: settle it again or drop it.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
@@ -441,13 +462,14 @@ impl<H: Host> LeaseDelivery<H> {
         self.finish_settlement(settling, settlement, result)
     }
 
-    /// Settles the delivery in the transaction that the caller has open on `session`, so that the
-    /// handler's writes are committed if and only if the lease was still held. The caller must roll
-    /// back on any error.
+    /// Stores the job's outcome, such as an acknowledgment, in the transaction that the caller has
+    /// open on `session`. The handler's writes in that transaction are then committed only if the
+    /// lease was still held. The caller must roll back on any error.
     ///
-    /// Does not wait for a renewal in flight, because the renewal may be blocked by this
-    /// transaction. The delivery counts as settled immediately. If the transaction is rolled back,
-    /// the row becomes claimable when its lease expires.
+    /// This does not wait for a lease renewal that is in progress, because the renewal may be
+    /// blocked by this transaction. The job counts as settled, and its lease is no longer renewed,
+    /// even before the commit. If the transaction is rolled back, the row becomes claimable when
+    /// its lease expires.
     ///
     /// # Errors
     /// Same as [`settle`](Self::settle).
@@ -467,9 +489,11 @@ impl<H: Host> LeaseDelivery<H> {
         self.finish_settlement(settling, settlement, result)
     }
 
-    /// Verifies that the lease is still held, and prevents a takeover until the transaction that
-    /// the caller has open on `session` ends. Use this to settle with custom SQL that does not
-    /// check the token: verify, settle, commit, and then call [`forget`](Self::forget).
+    /// Verifies that the lease is still held, and locks the row so that no other worker can claim
+    /// it until the transaction that the caller has open on `session` ends.
+    ///
+    /// Use this to finish a job with your own SQL that does not check who holds the lease: call
+    /// this method, run your SQL, commit, and then call [`forget`](Self::forget).
     ///
     /// # Errors
     /// Returns [`ClaimError::LeaseLost`] if the lease is not held, or the database error.
@@ -496,7 +520,8 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// Sends a settlement on a pooled connection and returns the number of affected rows.
+    /// Writes the job's outcome on a pooled connection. Returns the number of affected rows, which
+    /// is 0 if the lease was lost.
     async fn send_pooled(
         &self,
         settling: &Settling<'_>,
@@ -515,7 +540,8 @@ impl<H: Host> LeaseDelivery<H> {
         Ok(result?.unwrap_or(1))
     }
 
-    /// Sends a settlement in the caller's transaction and returns the number of affected rows.
+    /// Writes the job's outcome in the caller's transaction. Returns the number of affected rows,
+    /// which is 0 if the lease was lost.
     async fn send<S: Session>(
         &self,
         session: &mut S,
@@ -532,7 +558,7 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// Returns the statement parameters for a settlement.
+    /// Returns the parameters of the statement that stores the job's outcome.
     fn params(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
         let shared = &self.shared;
         let mut params = shared.params(shared.pool.host().now_micros());
@@ -542,7 +568,10 @@ impl<H: Host> LeaseDelivery<H> {
         params
     }
 
-    /// Updates the delivery from the result of a settlement and emits the matching event.
+    /// Interprets `result`, the number of rows affected by storing the job's outcome, and emits the
+    /// matching event. Zero rows mean that the lease was lost. After a success or an unknown
+    /// outcome, the lease is no longer tracked or renewed. After any other error, the job stays
+    /// held.
     fn finish_settlement(
         &mut self,
         settling: Settling<'_>,
@@ -573,10 +602,11 @@ impl<H: Host> LeaseDelivery<H> {
         }
     }
 
-    /// Abandons the delivery without releasing it. The row stays leased until the lease expires.
-    /// Has no effect on a settled delivery.
+    /// Stops renewing the job's lease without releasing it, so the row stays leased until the lease
+    /// expires. Has no effect if the job's outcome has already been stored.
     pub fn forget(mut self) {
-        // The slot of a settled delivery may already belong to another job.
+        // The entry in `slots` that tracked a settled job was freed, and may already belong to
+        // another job.
         if !self.unsettled {
             return;
         }
@@ -615,8 +645,8 @@ impl<H: Host> std::fmt::Debug for LeaseDelivery<H> {
     }
 }
 
-/// Releases the row of a dropped delivery. If this fails, the row becomes claimable when its lease
-/// expires.
+/// Releases the lease of a claimed job that was dropped without an outcome, so that the job can be
+/// claimed again at once. If this fails, the row becomes claimable when its lease expires.
 async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
     let Ok(settling) = shared.slots.begin_settle(slot).await else {
         return shared.slots.free(slot);

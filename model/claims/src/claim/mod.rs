@@ -1,6 +1,12 @@
 //! Job queues on top of a database table. The same code runs in production and under the model
 //! checker.
 //!
+//! A worker *claims* a row, which gives it the exclusive right to process that job. One claim of
+//! one row is a *delivery*. The worker runs a *handler* on the job and then *settles* it: it
+//! acknowledges the job as done, drops it, releases it for a retry, or dead-letters it
+//! ([`Settlement`]). A job that has been claimed but not yet settled is *in flight*. Rows are
+//! claimed in *claim order*: by priority, then by due time, then by id.
+//!
 //! There are three claim strategies:
 //!
 //! | Strategy | Protects a row while its handler runs | Frees the row after a crash |
@@ -63,7 +69,9 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 
-/// Returns the lock key of a FIFO queue: the table name, as this service spells it, and the group.
+/// Returns the key that the workers of a FIFO queue lock to exclude each other, as
+/// `schema.table:group`. It uses the names from this service's `Table`, so services that spell the
+/// table differently get different keys.
 fn queue_key(table: &Table, group: Option<&Value>) -> Arc<str> {
     let schema = table.schema.as_deref().unwrap_or_default();
     let dot = if schema.is_empty() { "" } else { "." };

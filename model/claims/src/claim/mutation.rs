@@ -6,11 +6,11 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Lease strategy: settles by id alone. A stale holder settles a row that another worker now
-    /// holds.
+    /// Lease strategy: acknowledges or retries a job by its id alone, without checking the lease's
+    /// token. A worker that has lost its lease then changes a row that another worker now holds.
     SettleWithoutToken,
-    /// Lease strategy: renews by id alone. A stale heartbeat renews a lease that another worker now
-    /// holds.
+    /// Lease strategy: renews a lease by the job's id alone, without checking the lease's token. A
+    /// worker that has lost its lease then renews the lease that another worker now holds.
     ExtendWithoutToken,
     /// Lease strategy: claims rows whose lease has not expired.
     ClaimWithoutLease,
@@ -23,32 +23,39 @@ pub enum Mutation {
     /// Lease strategy: reads the clock before acquiring a connection. If the wait for a connection
     /// is longer than the lease, the lease has already expired when it is written.
     ClockBeforeConnection,
-    /// Lease strategy: acknowledges a batch with `id IN (..) AND token IN (..)`. A row that was
-    /// claimed again matches if its new token equals that of another row in the batch.
+    /// Lease strategy: acknowledges a batch with `id IN (..) AND token IN (..)`, instead of
+    /// comparing each row with its own lease token. A row that another worker has since claimed
+    /// still matches if its new token equals the token of another row in the batch.
     BatchMixesTokens,
     /// Lease strategy: reports every job of a batch as acknowledged, whichever rows matched.
     BatchIgnoresResult,
     /// Row-lock strategy: selects rows without locking them.
     ClaimWithoutLock,
-    /// Row-lock strategy: assumes that `COMMIT` succeeded without checking its command tag.
+    /// Row-lock strategy: assumes that `COMMIT` succeeded without checking its command tag. In a
+    /// failed transaction, PostgreSQL answers `COMMIT` without an error, but with the tag
+    /// `ROLLBACK`.
     IgnoreCommitTag,
-    /// FIFO queue: looks for the head without taking the guard. A row inserted ahead of an
-    /// in-flight head becomes the next claimer's head.
+    /// FIFO queue: looks for the first row of the queue without locking the queue. If a row is
+    /// inserted ahead of the one that a worker is processing, a second worker claims it, and two
+    /// jobs of the queue run at once.
     FifoWithoutGuard,
-    /// FIFO queue on PostgreSQL: locks the table name as this service happens to spell it.
+    /// FIFO queue on PostgreSQL: accepts a table name without a schema, and derives the queue's
+    /// lock key from it. Two services that call the table `job` and `public.job` then lock
+    /// different keys and do not exclude each other.
     FifoKeyAsDescribed,
-    /// Advisory strategy: does not recheck the row after acquiring the lock. A row that was settled
-    /// between the selection and the lock is claimed again.
+    /// Advisory strategy: does not recheck the row after acquiring the lock. A job that another
+    /// worker finished between the selection and the lock is claimed again.
     TakeWithoutCheck,
-    /// Advisory strategy: releases the lock before the settlement is committed.
+    /// Advisory strategy: releases the lock before the job's outcome is committed, so another
+    /// worker can claim the job in between.
     UnlockBeforeSettle,
-    /// Advisory strategy: returns the connection to the pool regardless of the result of the
-    /// unlock, even if it failed.
+    /// Advisory strategy: returns the connection to the pool even if the unlock failed, so an idle
+    /// connection may keep holding the lock.
     IgnoreUnlock,
 }
 
 impl Mutation {
-    /// All mutations, with their names in scenario files.
+    /// All deliberate bugs, each with the name by which a test's scenario file (TOML) selects it.
     pub const NAMED: [(&'static str, Mutation); 15] = [
         ("settle-without-token", Mutation::SettleWithoutToken),
         ("extend-without-token", Mutation::ExtendWithoutToken),
@@ -70,7 +77,7 @@ impl Mutation {
         ("ignore-unlock", Mutation::IgnoreUnlock),
     ];
 
-    /// Returns the mutation's name in scenario files.
+    /// Returns the name by which a test's scenario file (TOML) selects this deliberate bug.
     pub fn name(self) -> &'static str {
         Self::NAMED
             .iter()

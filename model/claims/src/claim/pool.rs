@@ -32,9 +32,10 @@ struct Inner<H: Host> {
     host_pool: Option<HostPool<H>>,
 }
 
-/// Access to a host's own pool, which other code may share.
+/// The functions that connect a `Pool` to an underlying pool, such as sqlx's, which the host takes
+/// its connections from and which other code may share.
 pub(crate) struct HostPool<H: Host> {
-    /// Takes a clean connection back.
+    /// Returns a reusable connection to the underlying pool.
     pub(crate) recycle: fn(H::Session),
     /// Returns whether connecting would wait for a connection to be released.
     pub(crate) is_exhausted: fn(&H) -> bool,
@@ -52,7 +53,8 @@ impl<H: Host> Pool<H> {
         Pool::with_host_pool(host, max, None)
     }
 
-    /// Like [`new`](Self::new), but leaves idle connections to `host_pool`, if given.
+    /// Like [`new`](Self::new). If `host_pool` is given, the pool keeps no idle connections itself,
+    /// but returns them to that underlying pool.
     pub(crate) fn with_host_pool(host: H, max: usize, host_pool: Option<HostPool<H>>) -> Pool<H> {
         Pool {
             inner: Arc::new(Inner {
@@ -77,8 +79,8 @@ impl<H: Host> Pool<H> {
         &self.inner.host
     }
 
-    /// Returns the number of idle connections. If none is in use and none was closed, this is the
-    /// number opened.
+    /// Returns the number of idle connections. While no connection is in use and none has been
+    /// closed, this equals the number of connections that the pool has opened.
     pub fn idle_count(&self) -> usize {
         self.inner.idle.with(|idle| idle.len())
     }

@@ -4,9 +4,10 @@
 //! on any clock. A crash frees the rows as soon as the server detects the disconnect, and does not
 //! use up an attempt. Each in-flight batch occupies one connection and one open transaction.
 //!
-//! The strategy emits these events for logs and monitors ([`Host::emit`]): `claimed` (id, attempt,
-//! null, host clock in microseconds), followed by `settled` (id, settlement) after the commit, or
-//! `left` (id, reason) if the job is released unsettled.
+//! The strategy emits these events for logs and for the model checker's properties
+//! ([`Host::emit`]): `claimed` (id, attempt, null, host clock in microseconds), followed by
+//! `settled` (id, settlement) once the job's outcome is committed, or by `left` (id, reason) if the
+//! job is released without one.
 
 use std::sync::Arc;
 
@@ -30,8 +31,9 @@ use crate::retry::Begin;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ClaimIsolation {
     /// READ COMMITTED, regardless of the database's default. At higher levels, a claim fails with a
-    /// serialization error if a row was settled after its snapshot, even with `SKIP LOCKED`. At
-    /// SERIALIZABLE, the commit can also fail after the handler has finished.
+    /// serialization error if another worker finished a row after the claim took its snapshot, even
+    /// with `SKIP LOCKED`. At SERIALIZABLE, the commit can also fail after the handler has
+    /// finished.
     #[default]
     ReadCommitted,
     /// The default level of the database or session, using a plain `BEGIN` or `START TRANSACTION`.
@@ -47,18 +49,23 @@ pub struct RowLockOptions {
     pub isolation: ClaimIsolation,
     /// The clock that decides when a row is due and timestamps its completion.
     pub clock: Clock,
-    /// The group to claim from, if the table has a group column.
+    /// The value that a row must have in the table's group column to be claimed by this queue.
+    /// Ignored if the table has no group column.
     pub group: Option<Value>,
     /// Rolls back the handler's writes in the claim's transaction unless the job is acknowledged. A
-    /// savepoint is set right after the claim, and every other settlement rolls back to it first.
-    /// Claims of more than one row are rejected, because their jobs would share the transaction.
+    /// savepoint is set right after the claim, and any other outcome, such as a retry, rolls back
+    /// to it first. Claims of more than one row are rejected, because their jobs would share the
+    /// transaction.
     pub undo_unless_acked: bool,
-    /// Makes the queue FIFO: only its first unfinished row is claimed, and only while none of its
-    /// rows is in flight. The queue is one group, or the whole table if there are no groups.
-    /// Requires READ COMMITTED: a higher level would look for the head in a snapshot taken before
-    /// the guard was acquired.
+    /// Makes the queue FIFO: only its first unfinished row is claimed, and only while no worker is
+    /// processing one of its rows. The queue consists of the rows of one group, or of the whole
+    /// table if it has no group column. The value selects how concurrent claims exclude each other.
+    ///
+    /// Requires READ COMMITTED. At a higher level, a claim would look for the first row in a
+    /// snapshot taken before it had locked the queue.
     pub fifo: Option<FifoGuard>,
-    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
+    /// A deliberate bug to inject, for testing that the model checker finds it. This is always
+    /// `None` unless the `mutations` feature is enabled.
     pub mutation: Option<Mutation>,
 }
 
@@ -101,8 +108,8 @@ impl<H: Host> Shared<H> {
 fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, DeclarationError> {
     let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
     match options.isolation {
-        // On MySQL and MariaDB, locking reads behave the same at READ UNCOMMITTED and READ
-        // COMMITTED.
+        // READ UNCOMMITTED is accepted on MySQL and MariaDB, where locking reads behave the same as
+        // at READ COMMITTED.
         ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => reject(
             "the row-lock strategy cannot use READ UNCOMMITTED, which PostgreSQL does not \
              implement",
@@ -117,7 +124,8 @@ fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, Declaratio
 }
 
 impl<H: Host> RowLock<H> {
-    /// Opens a queue on `table`. Each in-flight batch uses one connection from `pool`.
+    /// Opens a queue on `table`. Each batch of claimed jobs occupies one connection from `pool`
+    /// until its transaction ends.
     ///
     /// # Errors
     /// Returns [`ClaimError::Declaration`] if the table lacks something that an option requires.
@@ -151,7 +159,8 @@ impl<H: Host> RowLock<H> {
         &self.shared.pool
     }
 
-    /// Claims up to `limit` rows, in claim order. Returns `None` if no row is claimable.
+    /// Claims up to `limit` rows, ordered by priority, then due time, then id. Returns `None` if no
+    /// row is claimable.
     ///
     /// # Errors
     /// No row stays locked after an error.
@@ -205,7 +214,8 @@ impl<H: Host> RowLock<H> {
         let mut params = shared.params();
         params.limit = i64::from(limit);
         if let Some(guard) = &shared.statements.guard {
-            // From here on the session may hold the guard.
+            // From here on the session may hold the FIFO queue's lock, even if the statement fails,
+            // so record how to release it first.
             open.release = guard
                 .release
                 .clone()
@@ -258,12 +268,14 @@ impl<H: Host> std::fmt::Debug for RowLock<H> {
 /// A connection with an open transaction. Dropping it closes the connection, which rolls back.
 struct OpenTransaction<H: Host> {
     session: Pooled<H>,
-    /// The statement that releases the FIFO guard, if ending the transaction does not release it.
+    /// The statement that releases the lock of a FIFO queue, if that lock outlasts the transaction,
+    /// as a named lock on MySQL and MariaDB does.
     release: Option<(Statement, Params)>,
 }
 
 impl<H: Host> OpenTransaction<H> {
-    /// Executes a statement as a named step.
+    /// Executes a statement. `step` is a label that identifies it in the model checker's reports,
+    /// and does not affect the execution.
     async fn exec(
         &mut self,
         phase: Phase,
@@ -295,9 +307,9 @@ impl<H: Host> OpenTransaction<H> {
         }
     }
 
-    /// Releases the guard and returns the connection to the pool, once the transaction has ended.
-    /// If the server does not confirm that the guard was held, closes the connection instead, which
-    /// frees the guard.
+    /// Returns the connection to the pool after its transaction has ended. If it may still hold the
+    /// lock of a FIFO queue, releases that lock first. If the server does not confirm the release,
+    /// closes the connection instead, which frees the lock.
     async fn put_back(mut self) {
         if let Some((release, values)) = self.release.take() {
             self.session.host().name_step("unguard");
@@ -313,30 +325,33 @@ impl<H: Host> OpenTransaction<H> {
     }
 }
 
-/// Rows claimed in one transaction. They are settled individually, and all settlements take effect
-/// together on [`commit`](RowLockBatch::commit). Dropping the batch before that closes the
-/// connection and frees all its rows.
+/// Jobs whose rows were locked by one claim, in a transaction that is still open. Each job is
+/// *settled* individually with an outcome, such as an acknowledgment or a retry, and all outcomes
+/// take effect together on [`commit`](RowLockBatch::commit). Dropping the batch before that closes
+/// the connection and frees all its rows.
 pub struct RowLockBatch<H: Host> {
     shared: Arc<Shared<H>>,
     /// `None` once the transaction has ended.
     open: Option<OpenTransaction<H>>,
     jobs: Vec<Job>,
-    /// The settlement of each job, if any.
+    /// For each job in `jobs`, the outcome that has been written in the transaction, if any.
     settled: Vec<Option<Settlement>>,
     /// Whether the transaction may have writes to commit.
     has_writes: bool,
-    /// Whether the final events for the jobs have been emitted.
+    /// Whether the event that ends each job's claim (`settled` or `left`) has been emitted, in
+    /// which case dropping the batch does not emit it again.
     events_emitted: bool,
 }
 
 impl<H: Host> RowLockBatch<H> {
-    /// Returns the claimed rows, in claim order.
+    /// Returns the claimed rows, ordered by priority, then due time, then id.
     pub fn jobs(&self) -> &[Job] {
         &self.jobs
     }
 
     /// Returns the claim's connection, so that the handler can write in the same transaction. Those
-    /// writes commit atomically with the settlement. The caller must not end the transaction.
+    /// writes commit atomically with the outcomes of the jobs. The caller must not end the
+    /// transaction.
     ///
     /// Returns `None` if an error has ended the transaction.
     pub fn session(&mut self) -> Option<&mut H::Session> {
@@ -344,7 +359,8 @@ impl<H: Host> RowLockBatch<H> {
         self.open.as_mut().map(|open| &mut *open.session)
     }
 
-    /// Settles the job at `index` in [`jobs`](Self::jobs). The settlement takes effect on commit.
+    /// Writes the outcome, such as an acknowledgment or a retry, of the job at `index` in
+    /// [`jobs`](Self::jobs). It takes effect on commit.
     ///
     /// # Errors
     /// Returns [`ClaimError::RowGone`], leaving the transaction open, if `index` is out of range or
@@ -431,7 +447,8 @@ impl<H: Host> RowLockBatch<H> {
         Ok(())
     }
 
-    /// Acknowledges distinct, unsettled jobs in one statement.
+    /// Acknowledges the jobs at `indexes` in one statement. The indexes must be distinct, and the
+    /// jobs must not have an outcome yet.
     async fn ack_together(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
         let shared = &self.shared;
         let rows = indexes.len();
@@ -458,7 +475,8 @@ impl<H: Host> RowLockBatch<H> {
         Err(error)
     }
 
-    /// Commits the transaction. Unsettled jobs are released unchanged.
+    /// Commits the transaction, which stores the outcomes of the jobs. Jobs that were given no
+    /// outcome are released unchanged.
     ///
     /// # Errors
     /// * [`ClaimError::RolledBack`]: an earlier statement failed and its error was ignored. Nothing
@@ -498,7 +516,9 @@ impl<H: Host> RowLockBatch<H> {
         }
     }
 
-    /// Emits a `settled` event for each settled job and `left` for the others; see [`Host::emit`].
+    /// Reports the end of each job's claim to logs and to the model checker ([`Host::emit`]). The
+    /// event is `settled` for a job that was given an outcome, and `left` for one that was released
+    /// without.
     fn emit_settled(&mut self) {
         for (job, settled) in self.jobs.iter().zip(&self.settled) {
             let (event, how) = match settled {
@@ -514,7 +534,7 @@ impl<H: Host> RowLockBatch<H> {
         self.events_emitted = true;
     }
 
-    /// Applies `settlement` to every unsettled job in the batch, and commits.
+    /// Gives the outcome `settlement` to every job in the batch that has none yet, and commits.
     ///
     /// # Errors
     /// Same as [`settle`](Self::settle) and [`commit`](Self::commit).

@@ -1,4 +1,4 @@
-//! Claimed jobs and their settlement.
+//! Claimed jobs, and how their outcomes, such as acknowledgments and retries, are stored.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::table::Table;
 use crate::query::{Decode, FromRow, RowRef};
 use crate::retry::Begin;
 
-/// The disposition of a claimed row.
+/// The outcome of a claimed job, which decides what happens to its row. To *settle* a job is to
+/// store this outcome.
 ///
 /// | Settlement | Row-lock strategy | Lease and advisory strategies |
 /// | --- | --- | --- |
@@ -35,7 +36,8 @@ pub enum Settlement {
 }
 
 impl Settlement {
-    /// Returns the name of the settlement's step in schedules and reports.
+    /// Returns the name of this outcome, which labels its statement in logs and in the model
+    /// checker's reports.
     pub fn name(self) -> &'static str {
         match self {
             Settlement::Ack => "ack",
@@ -161,8 +163,9 @@ fn sqlite_order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// Runs the statements of a settlement without any transaction control. Returns the number of rows
-/// that the last statement affected, or `None` if there is nothing to write.
+/// Runs the statements that store a job's outcome, without beginning or ending a transaction.
+/// Returns the number of rows that the last statement affected, or `None` if there is nothing to
+/// write.
 pub(super) async fn run_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
@@ -181,12 +184,12 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     Ok(rows)
 }
 
-/// Runs and commits a settlement on a connection owned by the queue. Returns the number of affected
-/// rows, or `None` if there is nothing to write.
+/// Stores and commits a job's outcome on a connection owned by the queue. Returns the number of
+/// affected rows, or `None` if there is nothing to write.
 ///
-/// If a transaction is open (`in_transaction`), an ack commits it, and any other settlement rolls
-/// it back first. A settlement that has several statements or runs in a transaction is committed
-/// only if it affected exactly one row.
+/// If the handler has a transaction open (`in_transaction`), an acknowledgment commits it, and any
+/// other outcome rolls it back first. If the outcome takes several statements or is written in the
+/// handler's transaction, it is committed only if its last statement affected exactly one row.
 pub(super) async fn send_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
@@ -226,7 +229,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
         Err(error) => {
             if error.class != ErrorClass::ConnectionLost {
                 host.name_step("rollback");
-                // If the rollback fails too, the caller closes the connection.
+                // Report the statement's error even if the rollback fails too.
                 let _ = session.execute("ROLLBACK", &[]).await;
             }
             Err(ClaimError::Database(error))

@@ -1,5 +1,7 @@
-//! Per-delivery lease state. A lease queue has one slot for each held delivery, shared between the
-//! heartbeat task that renews leases and the tasks that settle deliveries.
+//! The in-memory state of the leases that a queue holds. Each claimed job has one entry, called a
+//! *slot*, with its id and the token that identifies its claim. The slot is shared between the
+//! heartbeat task, which renews (*extends*) the lease, and the task that *settles* the job by
+//! storing its outcome, such as an acknowledgment.
 //!
 //! ```text
 //!            insert                 begin_extend
@@ -20,25 +22,27 @@ use rowlock_model::Value;
 use super::token::Token;
 use crate::sync::{Lock, Notify};
 
-/// The index of a slot. Free indexes are reused, lowest first.
+/// The index of the entry (slot) that tracks one claimed job's lease. Free indexes are reused,
+/// lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotKey(usize);
 
-/// The state of a held delivery.
+/// The state of one claimed job's lease, as far as this process knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SlotState {
     /// The lease is held, as far as this process knows.
     Held(Token),
-    /// A renewal is in flight.
+    /// The statement that renews the lease has been started, and its result is not known yet.
     Extending {
         /// The token that applies if the renewal has no effect.
         held: Token,
         /// The token that applies if the renewal succeeds.
         next: Token,
     },
-    /// A settlement is in flight.
+    /// The job's outcome, such as its acknowledgment, is being written with this token. The lease
+    /// is not renewed meanwhile.
     Settling(Token),
-    /// A statement with this delivery's token matched no row.
+    /// The lease is no longer held: a statement that required its token matched no row.
     Lost,
 }
 
@@ -48,7 +52,8 @@ struct Slot {
     state: SlotState,
 }
 
-/// The slots of one queue.
+/// The leases that one queue holds. Each claimed job has one entry (slot), which is `None` when it
+/// is free for reuse.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: Lock<Vec<Option<Slot>>>,
@@ -61,7 +66,8 @@ pub(super) struct Slots {
 pub(super) struct Lost;
 
 impl Slots {
-    /// Allocates a slot for a newly claimed row.
+    /// Starts tracking the lease of a newly claimed row in the first free entry, and returns the
+    /// index of that entry.
     pub(super) fn insert(&self, id: Value, token: Token) -> SlotKey {
         let slot = Some(Slot {
             id,
@@ -80,7 +86,8 @@ impl Slots {
             })
     }
 
-    /// Returns the slots in the `Held` state, which a heartbeat round renews.
+    /// Returns the keys of the leases that the heartbeat should renew: those that are held, and are
+    /// not already being renewed or ended.
     pub(super) fn held_keys(&self) -> Vec<SlotKey> {
         self.slots.with(|slots| {
             let held = |slot: &Option<Slot>| {
@@ -91,7 +98,7 @@ impl Slots {
         })
     }
 
-    /// Returns whether the slot's lease is known to be lost.
+    /// Returns whether the lease with this key is known to be lost, or is no longer tracked.
     pub(super) fn is_lost(&self, key: SlotKey) -> bool {
         self.slots
             .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != SlotState::Lost))
@@ -116,7 +123,9 @@ impl Slots {
         })
     }
 
-    /// Starts settling a slot, after waiting for any renewal in flight.
+    /// Marks a job as being settled, which means that its outcome is about to be written, and
+    /// returns the token to write it with. Waits for a lease renewal in progress first, because
+    /// that may change the token. Fails if the lease is known to be lost.
     pub(super) async fn begin_settle(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         loop {
             let extended = self.extended.listen();
@@ -127,8 +136,9 @@ impl Slots {
         }
     }
 
-    /// Starts settling a slot without waiting for a renewal in flight, which may itself be blocked
-    /// by the transaction that this settlement runs in.
+    /// Marks a job as being settled, which means that its outcome is about to be written, and
+    /// returns the token to write it with. Does not wait for a lease renewal in progress, which may
+    /// itself be blocked by the transaction that writes the outcome.
     ///
     /// With [`super::TokenRule::Expiry`] the token may then be stale, so the settlement can report
     /// a lost lease although no other worker took it. Fencing tokens do not change on renewal.
@@ -136,7 +146,9 @@ impl Slots {
         self.try_settle(key, true).unwrap_or(Err(Lost))
     }
 
-    /// Starts settling a slot. Returns `None` if the caller must wait for a renewal in flight.
+    /// Marks a job as being settled, which means that its outcome is about to be written, and
+    /// returns the token to write it with. Fails if the lease is known to be lost. If a renewal is
+    /// in progress, returns `None` so that the caller waits, unless `nowait` is set.
     fn try_settle(&self, key: SlotKey, nowait: bool) -> Option<Result<Settling<'_>, Lost>> {
         self.slots.with(|slots| {
             let Some(slot) = get(slots, key) else {
@@ -146,7 +158,8 @@ impl Slots {
                 SlotState::Held(token) => token,
                 SlotState::Extending { held, .. } if nowait => held,
                 SlotState::Extending { .. } => return None,
-                // `&mut Delivery` rules out two concurrent settlements.
+                // `Settling` is not expected here, because settling a job needs
+                // `&mut LeaseDelivery`, which rules out two concurrent calls.
                 SlotState::Settling(_) | SlotState::Lost => return Some(Err(Lost)),
             };
             slot.state = SlotState::Settling(token);
@@ -159,7 +172,7 @@ impl Slots {
         })
     }
 
-    /// Frees the slot of a delivery that has ended.
+    /// Stops tracking a job's lease, and frees its entry for reuse.
     pub(super) fn free(&self, key: SlotKey) {
         self.slots.with(|slots| {
             if let Some(slot) = slots.get_mut(key.0) {
@@ -184,8 +197,8 @@ fn get(slots: &mut [Option<Slot>], key: SlotKey) -> Option<&mut Slot> {
     slots.get_mut(key.0)?.as_mut()
 }
 
-/// A renewal in flight. If it is dropped without reporting a result, the outcome is unknown and the
-/// old token is kept.
+/// A lease renewal in progress. If this is dropped without reporting a result, it is unknown
+/// whether the lease was renewed, and the job keeps its old token.
 #[derive(Debug)]
 pub(super) struct Extension<'a> {
     slots: &'a Slots,
@@ -196,12 +209,12 @@ pub(super) struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    /// Records that the statement matched the row.
+    /// Records that the renewal updated the row, so the job now has the token with the new expiry.
     pub(super) fn succeeded(self) {
         self.end(SlotState::Held(self.next));
     }
 
-    /// Records that the statement matched no row.
+    /// Records that the renewal matched no row, which means that the lease is lost.
     pub(super) fn lost(self) {
         self.end(SlotState::Lost);
     }
@@ -222,7 +235,8 @@ impl Drop for Extension<'_> {
     }
 }
 
-/// A settlement in flight. If it is dropped without reporting a result, the delivery stays held.
+/// Marks a leased job while its outcome, such as its acknowledgment, is being written. If this is
+/// dropped without reporting a result, the job counts as held again and its lease is renewed.
 #[derive(Debug)]
 pub(super) struct Settling<'a> {
     slots: &'a Slots,
@@ -232,12 +246,13 @@ pub(super) struct Settling<'a> {
 }
 
 impl Settling<'_> {
-    /// Frees the slot: the delivery is settled, or its outcome will never be known.
+    /// Stops tracking the job's lease, because the job's outcome was stored, or because it will
+    /// never be known whether it was.
     pub(super) fn done(self) {
         self.slots.free(self.key);
     }
 
-    /// Records that the statement matched no row.
+    /// Records that the statement for this job matched no row, which means that its lease is lost.
     pub(super) fn lost(self) {
         self.slots
             .transition(self.key, SlotState::Settling(self.token), SlotState::Lost);

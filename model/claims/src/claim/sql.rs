@@ -14,21 +14,22 @@ use super::token::Token;
 pub(super) enum Arg {
     /// The host's current time.
     Now,
-    /// The expiry of the lease being acquired or renewed.
+    /// The new expiry time that a claim or a renewal writes into the row.
     Expiry,
     /// The lease duration, as an interval.
     Lease,
     /// The lease duration, in microseconds.
     LeaseMicros,
-    /// The claimer's group.
+    /// The value of the group column that selects the rows of this queue.
     Group,
     /// The maximum number of rows.
     Limit,
     /// The row's id.
     Id,
-    /// The expiry of the lease that is currently held.
+    /// The expiry that this worker last wrote into the row. It identifies the worker's claim if
+    /// there is no fencing token.
     HeldExpiry,
-    /// The fencing token that is currently held.
+    /// The fencing token of this worker's claim: the value of the row's counter after the claim.
     Fence,
     /// The time at which the row is due again.
     RetryAt,
@@ -36,17 +37,17 @@ pub(super) enum Arg {
     RetryIn,
     /// The retry delay, in microseconds.
     RetryMicros,
-    /// The dead-letter group.
+    /// The value to store in the group column of a job that cannot be processed (a dead letter).
     DeadGroup,
-    /// The advisory key.
+    /// The key of the advisory lock that protects the row.
     Key,
     /// The lock key of a FIFO queue.
     QueueKey,
     /// The id of the row at this index in a batch.
     BatchId(usize),
-    /// The lease expiry that is held for the row at this index in a batch.
+    /// The lease expiry that this worker last wrote into the row at this index in a batch.
     BatchExpiry(usize),
-    /// The fencing token that is held for the row at this index in a batch.
+    /// The fencing token of this worker's claim of the row at this index in a batch.
     BatchFence(usize),
 }
 
@@ -152,9 +153,10 @@ impl Statement {
 /// whose placeholders are not numbered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IdListStatement {
-    /// The text up to and including the id column in the predicate.
+    /// The first part of the statement, which ends with the id column in the `WHERE` clause. The
+    /// list of ids, such as `IN (?, ?)`, is inserted after it.
     pub(super) before: Statement,
-    /// The remaining predicates.
+    /// The rest of the `WHERE` clause, which follows the list of ids.
     pub(super) after: Statement,
 }
 

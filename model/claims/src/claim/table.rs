@@ -10,8 +10,8 @@ pub enum TimestampType {
     /// `timestamp with time zone` (PostgreSQL `timestamptz`).
     #[default]
     WithTimeZone,
-    /// `timestamp` without time zone, holding UTC. On MySQL and MariaDB this is `DATETIME` of any
-    /// precision, because lease expiries are whole seconds.
+    /// `timestamp` without time zone, holding UTC. On MySQL and MariaDB this is `DATETIME`. Any
+    /// precision works, because lease expiries are rounded to whole seconds.
     WithoutTimeZone,
     /// An integer number of microseconds since 1970-01-01 00:00:00 UTC.
     Microseconds,
@@ -57,7 +57,8 @@ impl ClaimStrategy {
     }
 }
 
-/// One part of an advisory key template.
+/// One part of the template for a row's advisory lock key. For example, `tenant-{id}` consists of
+/// the text `tenant-` and the column `id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum KeyPart {
     /// Literal text.
@@ -97,10 +98,10 @@ pub struct Table {
     pub(super) advisory_lock: Option<Arc<str>>,
 }
 
-/// The destination of dead-lettered rows.
+/// Where to move a job that cannot be processed (a dead letter).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DeadLetter {
-    /// The row stays in the table and moves to this group.
+    /// The row stays in the table, and its group column is set to this value.
     Group(Arc<str>),
     /// The row moves to this table, which is in the same schema and has the id and payload columns.
     Table(Arc<str>),
@@ -120,7 +121,7 @@ pub enum DeclarationError {
         /// The reason that it is invalid.
         reason: &'static str,
     },
-    /// The same column was assigned two roles.
+    /// The same column was declared for two purposes (roles), such as `priority` and `attempt`.
     #[error("column `{column}` is declared as both {first} and {second}")]
     DuplicateRole {
         /// The column name.
@@ -135,7 +136,8 @@ pub enum DeclarationError {
     Missing {
         /// The strategy or option that requires the column.
         needs: &'static str,
-        /// The role of the missing column.
+        /// The role of the missing column, such as `locked_until`. This is also the name of the
+        /// [`Table`] method that declares it.
         role: &'static str,
     },
     /// The options conflict, or the database does not support them.
@@ -180,7 +182,8 @@ impl Table {
         self
     }
 
-    /// Sets the group column. A queue claims only rows in its own group.
+    /// Sets the group column, which divides the table into separate queues. A queue claims only the
+    /// rows whose value in this column equals the `group` in its options.
     #[must_use]
     pub fn group(mut self, column: impl Into<Arc<str>>) -> Table {
         self.group = Some(column.into());
@@ -222,14 +225,17 @@ impl Table {
         self
     }
 
-    /// Sets a dedicated fencing token column. Use it if other code resets the attempt column.
+    /// Sets a dedicated column for the fencing token, the counter that every claim of a lease
+    /// increments and that identifies the current holder. By default the attempt column serves as
+    /// that counter. Use a dedicated column if other code resets the attempt column.
     #[must_use]
     pub fn fence(mut self, column: impl Into<Arc<str>>) -> Table {
         self.fence = Some(column.into());
         self
     }
 
-    /// Appends payload columns, which each delivery carries in this order.
+    /// Appends payload columns, which are the columns that a job's handler reads. A claim returns
+    /// them in this order.
     #[must_use]
     pub fn payload<C: Into<Arc<str>>>(mut self, columns: impl IntoIterator<Item = C>) -> Table {
         self.payload.extend(columns.into_iter().map(Into::into));
@@ -304,15 +310,16 @@ impl Table {
         Ok(parts)
     }
 
-    /// Dead-letters rows by moving them to this group of the same table.
+    /// Moves jobs that cannot be processed (dead letters) to another group of the same table, by
+    /// setting their group column to `group`.
     #[must_use]
     pub fn dead_letter_group(mut self, group: impl Into<Arc<str>>) -> Table {
         self.dead_letter = Some(DeadLetter::Group(group.into()));
         self
     }
 
-    /// Dead-letters rows by moving them to this table, which must have id and payload columns with
-    /// the same names.
+    /// Moves jobs that cannot be processed (dead letters) to the table `table`, which must have id
+    /// and payload columns with the same names.
     #[must_use]
     pub fn dead_letter_table(mut self, table: impl Into<Arc<str>>) -> Table {
         self.dead_letter = Some(DeadLetter::Table(table.into()));
@@ -415,7 +422,7 @@ impl Table {
         }
     }
 
-    /// Returns the columns that define claim order, most significant first.
+    /// Returns the columns by which rows are sorted for claiming, most significant first.
     pub(super) fn order_columns(&self) -> impl Iterator<Item = &Arc<str>> {
         [self.priority.as_ref(), self.retry_after.as_ref()]
             .into_iter()

@@ -9,33 +9,41 @@ const SECOND: i64 = 1_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TokenRule {
     /// A fencing token: a counter that every claim increments (the `fence` column, or else the
-    /// attempt column), in a row whose lease has not been released. No two claims of a row have the
-    /// same token, and a renewal does not change it. Holders therefore cannot be confused by two
-    /// claims in the same second, a clock that jumps backward, or a lost renewal response.
+    /// attempt column). A worker holds a row while the counter still has the value from its claim
+    /// and the lease has not been released.
+    ///
+    /// No two claims of a row have the same token, and a renewal does not change it. The holder is
+    /// therefore identified correctly even after two claims in the same second, a clock that jumps
+    /// backward, or a lost response to a renewal.
     #[default]
     Fenced,
-    /// The lease expiry itself, in whole seconds. This needs no extra column, but two claims can
-    /// get the same token: within one second if the row was released between them, or when the
-    /// host's clock jumps backward. One holder can then settle or renew the other's claim.
+    /// The lease expiry itself, in whole seconds, identifies the holder. This needs no extra
+    /// column, but two claims of a row can get the same expiry: within one second if the row was
+    /// released between them, or when a worker's clock jumps backward. The earlier holder can then
+    /// acknowledge or renew the later holder's claim.
     Expiry,
 }
 
 /// The clock that decides when a row is due, when it was completed, and when a lease expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Clock {
-    /// The host's clock, read after acquiring the connection. Hosts whose clocks differ by more
-    /// than half a lease steal rows from each other.
+    /// The clock of the machine that the worker runs on, read after acquiring the connection. If a
+    /// worker's clock is ahead by more than half the lease duration, it considers other workers'
+    /// leases expired and claims their rows.
     #[default]
     Host,
-    /// The database server's clock, which all hosts share. Leases require [`TokenRule::Fenced`]
-    /// with this clock, because the client does not learn the expiry.
+    /// The database server's clock, which all workers share. Leases require [`TokenRule::Fenced`]
+    /// with this clock, because the server computes the expiry, and the worker cannot identify its
+    /// claim by a value that it does not know.
     Database,
 }
 
-/// The token that identifies one claim of a row.
+/// The values that identify one claim of a leased row. A statement that renews the lease or stores
+/// the job's outcome takes effect only if the row still has the claim's token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Token {
-    /// The lease expiry as last written, in microseconds since 1970-01-01 00:00:00 UTC.
+    /// The lease expiry from the claim or the last successful renewal, in microseconds since
+    /// 1970-01-01 00:00:00 UTC. With [`Clock::Database`], it is only the worker's own estimate.
     pub expiry_micros: i64,
     /// The fencing token, if the table has one.
     pub fence: Option<i64>,

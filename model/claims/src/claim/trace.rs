@@ -13,8 +13,8 @@ use super::error::ClaimError;
 use super::settle::{Job, Settlement};
 use super::table::{ClaimStrategy, Table};
 
-/// A span, and the job that it concerns. A warning names the job itself, because the span is
-/// usually disabled.
+/// A `tracing` span, and the id of the job that it concerns, if any. The id is kept separately so
+/// that a warning can include it even if the span is disabled, as a debug span usually is.
 pub(super) struct JobSpan {
     span: Span,
     job: Option<Value>,
@@ -36,7 +36,7 @@ pub(super) fn claim_span(strategy: ClaimStrategy, table: &Table, limit: u32) -> 
     )
 }
 
-/// Returns the span of the settlement of one job.
+/// Returns the `tracing` span for storing the outcome of one job.
 pub(super) fn settle_span(job: &Job, settlement: Settlement) -> JobSpan {
     JobSpan {
         span: debug_span!("settle", job = %job.id(), settlement = settlement.name()),
@@ -59,8 +59,9 @@ pub(super) async fn traced<T>(
     result
 }
 
-/// Reports a change in the hold on a job to the host's monitors and to `tracing`. The first value
-/// is the job's id.
+/// Reports an event in the life of a claimed job, such as `claimed`, `extended` or `lost`, to
+/// `tracing` and to the host, through which the model checker observes it. The first value is the
+/// job's id.
 pub(super) fn emit(host: &impl Host, event: &str, values: &[Value]) {
     host.emit(event, values);
     match (event, values) {

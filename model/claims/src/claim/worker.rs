@@ -1,4 +1,5 @@
-//! The worker loop. Each round claims jobs, runs a handler on them and settles them.
+//! The worker loop. Each round claims jobs, runs a handler on them and settles them, that is,
+//! stores the outcomes that the handler returned.
 
 use std::future::Future;
 use std::time::Duration;
@@ -15,11 +16,12 @@ use super::shutdown::Shutdown;
 
 /// Processes claimed jobs.
 pub trait Handler: Send + Sync {
-    /// Processes a job and returns how to settle it. May be called more than once for the same row.
+    /// Processes a job and returns its outcome, such as `Settlement::Ack` or `Settlement::Retry`.
+    /// May be called more than once for the same row.
     fn handle(&self, job: &Job) -> impl Future<Output = Settlement> + Send;
 }
 
-/// A handler that does no work and settles every job the same way.
+/// A handler that does no work and returns this outcome for every job.
 impl Handler for Settlement {
     async fn handle(&self, _job: &Job) -> Settlement {
         *self
@@ -53,23 +55,25 @@ impl Default for WorkerOptions {
     }
 }
 
-/// Counts of the jobs processed in one round.
+/// Counts of the jobs processed in one round of a worker, which is one claim and the handling of
+/// the rows that it returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundStats {
     /// The number of rows claimed, which is the sum of the other counts.
     pub claimed: u32,
-    /// The number of rows settled as the handler requested.
+    /// The number of rows for which the outcome that the handler returned was stored.
     pub settled: u32,
-    /// The number of rows that were lost to another worker or whose outcome is unknown. They may be
-    /// redelivered.
+    /// The number of rows that another worker took over, or whose outcome was not stored or is not
+    /// known to have been. They may be delivered again.
     pub redelivered: u32,
     /// The number of rows that were released at shutdown without running their handler.
     pub released: u32,
 }
 
 impl RoundStats {
-    /// Records the result of settling `settled` rows and releasing `released` rows. Returns the
-    /// error if it is unrecoverable.
+    /// Counts rows after an attempt to store the outcomes of `settled` handled rows, and to release
+    /// `released` unhandled ones. If the attempt failed with a recoverable error, all of them count
+    /// as `redelivered`. An unrecoverable error is returned.
     fn record(
         &mut self,
         settled: u32,
@@ -93,9 +97,10 @@ impl RoundStats {
 pub struct WorkerStats {
     /// The number of rows claimed, which is the sum of the other counts.
     pub claimed: u64,
-    /// The number of rows settled as the handler requested.
+    /// The number of rows for which the outcome that the handler returned was stored.
     pub settled: u64,
-    /// The number of rows that were lost to another worker or whose outcome is unknown.
+    /// The number of rows that another worker took over, or whose outcome was not stored or is not
+    /// known to have been. They may be delivered again.
     pub redelivered: u64,
     /// The number of rows that were released at shutdown without running their handler.
     pub released: u64,
@@ -109,12 +114,12 @@ pub trait JobQueue: Sync {
     /// Returns the host that the queue runs on.
     fn host(&self) -> &Self::Host;
 
-    /// Claims rows once, runs the handler on them in order and settles them. Once shutdown is
-    /// requested, the remaining rows are released instead.
+    /// Claims rows once, runs the handler on them in order, and stores the outcome of each. Once
+    /// shutdown is requested, the remaining rows are released without running the handler.
     ///
     /// # Errors
-    /// Fails if the claim fails, or if a settlement fails with [`Recovery::GiveUp`]. Claimed rows
-    /// are released.
+    /// Fails if the claim fails, or if storing an outcome fails with an error whose recovery is
+    /// [`Recovery::GiveUp`]. Claimed rows are released.
     fn round(
         &self,
         handler: &impl Handler,
@@ -125,9 +130,9 @@ pub trait JobQueue: Sync {
 
 /// Processes jobs, one at a time, until shutdown is requested.
 ///
-/// On shutdown, the worker stops claiming, lets the running handler finish, settles the finished
-/// jobs, and releases those that it has claimed but not started. With the lease and advisory
-/// strategies, a released job has used up an attempt. An idle worker returns immediately.
+/// On shutdown, the worker stops claiming, lets the running handler finish, stores the outcomes of
+/// the finished jobs, and releases those that it has claimed but not started. With the lease and
+/// advisory strategies, a released job has used up an attempt. An idle worker returns immediately.
 ///
 /// Neither a handler nor a statement is interrupted. To limit the wait, drop the future after a
 /// deadline: its jobs are then delivered again.
@@ -161,7 +166,7 @@ pub async fn run_worker(
     Ok(total)
 }
 
-/// Runs the handler in its span.
+/// Runs the handler on a job, inside a `tracing` span that names the job.
 async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
     let span = info_span!("handle", job = %job.id(), attempt = job.attempt());
     let handled = async {
@@ -189,7 +194,8 @@ impl<H: Host> JobQueue for Lease<H> {
         let mut waiting = self.claim(options.limit).await?.into_iter();
         round.claimed = waiting.len() as u32;
         let mut finished = Vec::new();
-        // An unrecoverable error must not discard the work that is already finished.
+        // Do not return at an unrecoverable error, because the jobs in `finished` must still be
+        // acknowledged.
         let mut outcome = Ok(());
         while outcome.is_ok()
             && !shutdown.is_requested()

@@ -1,4 +1,4 @@
-//! The timeout for acquiring a guard.
+//! The timeout for acquiring the write guard's advisory lock.
 
 use super::error::GuardError;
 
@@ -32,8 +32,8 @@ impl Deadline {
         }
         let exact = seconds * 1000.0;
         let rounded = exact.round();
-        // A whole number of milliseconds in decimal can be slightly larger in binary floating
-        // point.
+        // Do not round up if the excess is only a floating-point error. A whole number of
+        // milliseconds in decimal can be slightly larger in binary.
         let millis = if (exact - rounded).abs() < 1e-9 * rounded.max(1.0) {
             rounded
         } else {
@@ -47,7 +47,8 @@ impl Deadline {
         self.0
     }
 
-    /// Rounds down, so that less than a millisecond becomes 0. Used only by a mutation.
+    /// Creates a deadline by rounding down, so that less than a millisecond becomes 0, which the
+    /// server treats as no timeout. Used only to inject the deliberate bug `FloorDeadline`.
     pub(super) fn floored(seconds: f64) -> Deadline {
         Deadline((seconds * 1000.0).floor() as u32)
     }

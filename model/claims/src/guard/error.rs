@@ -8,23 +8,29 @@ use rowlock_model::DbError;
 
 use super::Secrets;
 
-/// An error from acquiring, verifying or releasing a guard.
+/// An error from acquiring, verifying or releasing a write guard, the advisory lock that allows one
+/// writer per configuration at a time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuardError {
-    /// The deadline is out of range. No connection was opened.
+    /// The timeout for acquiring the lock is not between 0.001 and 300 seconds. No connection was
+    /// opened.
     #[error("the write guard's deadline must be between 0.001 and 300 seconds")]
     Deadline,
-    /// Another writer held the configuration until the deadline.
+    /// The wait for the lock timed out, because another writer held the lock on the same
+    /// configuration.
     #[error("another writer holds the configuration")]
     Contention(#[source] Cause),
-    /// The guard could not be acquired, for a reason other than contention.
+    /// The lock could not be acquired for a reason other than a timeout, such as a connection
+    /// error.
     #[error("the write guard is not available")]
     Unavailable(#[source] Cause),
-    /// The guard was lost, or its ownership could not be verified.
+    /// The lock was lost, or the check that this session still holds it failed. The caller must
+    /// stop writing.
     #[error("the write guard is not held")]
     Ownership(#[source] Cause),
-    /// The guard was not released cleanly, so it may not have been held until the end.
+    /// The server did not confirm the release of the lock, or closing the connection failed. The
+    /// lock may have been lost earlier, so another writer may have run at the same time.
     #[error("the release of the write guard was not confirmed")]
     Release(#[source] Cause),
 }

@@ -25,7 +25,8 @@ impl Key {
         Key(i64::from_be_bytes([a, b, c, d, e, f, g, h]))
     }
 
-    /// Returns the key in the wrong byte order. Used only by a mutation.
+    /// Returns the key in the wrong byte order. Used only to inject the deliberate bug
+    /// `SwappedKey`.
     pub(super) fn swapped(self) -> Key {
         Key(self.0.swap_bytes())
     }

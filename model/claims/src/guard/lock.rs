@@ -26,28 +26,34 @@ pub struct GuardOptions {
     pub deadline: Deadline,
     /// The secrets to mask in error messages.
     pub secrets: Secrets,
-    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
+    /// A deliberate bug to inject, for testing that the model checker finds it. This is always
+    /// `None` unless the `mutations` feature is enabled.
     pub mutation: Option<Mutation>,
 }
 
-/// The lifecycle state of a guard. A released or retired guard cannot be held again.
+/// The lifecycle state of a guard. A guard that has been released or given up cannot be locked
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// The lock was acquired and is not known to be lost.
     Held,
     /// The lock was released cleanly.
     Released,
-    /// The guard was abandoned: its connection is closed, which frees all its locks.
+    /// The guard was given up without a confirmed release, for example after a failed ownership
+    /// check. Its connection is closed, which frees the lock. This is also the state during a call
+    /// that uses the connection, so that it applies if the call is canceled.
     Retired,
 }
 
-/// The write lock on a configuration, held on a dedicated connection in autocommit mode.
+/// A write guard: the PostgreSQL advisory lock that allows one writer per configuration at a time.
+/// It is held on a dedicated connection in autocommit mode.
 ///
-/// Dropping the guard closes the connection, which releases the lock without confirmation.
-/// Canceling any of its methods has the same effect, so the lock never stays on an orphaned
-/// connection.
+/// Dropping the guard closes the connection, which releases the lock, but nothing then confirms
+/// that the lock was held until the end. Canceling any of its methods has the same effect, so the
+/// lock never stays on an orphaned connection.
 pub struct Guard<S: Session> {
-    /// The connection. `None` during a call and once the guard is not held.
+    /// The connection that holds the lock. `None` while a method is using it, and after the guard
+    /// has been released or given up.
     session: Option<S>,
     /// The PID of the backend that acquired the lock.
     pid: Value,
@@ -126,8 +132,9 @@ impl<S: Session> Guard<S> {
         }
     }
 
-    /// Verifies, without acquiring the lock again, that this session still holds it and still has
-    /// the same backend. Any failure retires the guard.
+    /// Verifies that this session still holds the lock, and still runs on the server process
+    /// (backend) that acquired it. The check reads `pg_locks` and does not acquire the lock again.
+    /// Any failure closes the connection, so the guard cannot be used afterward.
     ///
     /// # Errors
     /// Returns [`GuardError::Ownership`], as do all later calls.
@@ -161,11 +168,13 @@ impl<S: Session> Guard<S> {
         lost(cause)
     }
 
-    /// Releases the lock and closes the connection. This is idempotent.
+    /// Releases the lock and closes the connection. After a successful release, further calls do
+    /// nothing.
     ///
     /// # Errors
     /// Returns [`GuardError::Release`] if the server does not confirm that this session held the
-    /// lock, closing fails, or the guard was already retired. Later calls also fail.
+    /// lock, if closing fails, or if the connection was already closed, for example by a failed
+    /// ownership check. Later calls also fail.
     pub async fn release<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         traced(self.key, "release", self.unlock(host)).await
     }
@@ -204,16 +213,17 @@ impl<S: Session> Guard<S> {
         }
     }
 
-    /// Closes the connection without unlocking. Intended for error paths, so it reports no error of
-    /// its own.
+    /// Gives up the guard by closing its connection, which frees the lock without an explicit
+    /// unlock. This is intended for error paths, so it reports no error of its own.
     pub async fn retire(&mut self) {
         if let Some(session) = self.take_session() {
             let _ = session.close().await;
         }
     }
 
-    /// Takes the connection for one call. The guard counts as retired until the call puts it back,
-    /// so cancellation leaves it retired.
+    /// Takes the connection out of the guard for one operation, or returns `None` if the lock is no
+    /// longer held. The state is `Retired` (given up) until the operation restores it. If the
+    /// operation is canceled, the connection is dropped and the guard stays unusable.
     fn take_session(&mut self) -> Option<S> {
         if self.state != State::Held {
             return None;
@@ -247,7 +257,7 @@ async fn traced<T>(
 ) -> Result<T, GuardError> {
     let span = debug_span!("guard", key = key.value(), operation);
     let result = future.instrument(span.clone()).await;
-    // The span is usually disabled, so the warning names the key itself.
+    // The span is at debug level and so usually disabled. The warning therefore repeats the key.
     span.in_scope(|| match &result {
         Ok(_) => debug!("{operation} succeeded"),
         Err(error) => warn!(key = key.value(), %error, "{operation} failed"),
@@ -255,7 +265,8 @@ async fn traced<T>(
     result
 }
 
-/// Returns the SQL of the ownership check.
+/// Returns the query that checks whether this session holds the guard's advisory lock. If
+/// `mutation` selects a deliberate bug in that check, returns the faulty query instead.
 fn ownership_check_sql(mutation: Option<Mutation>) -> Arc<str> {
     match mutation {
         _ if mutated!(mutation, Mutation::ProveByLocking) => {
@@ -324,14 +335,15 @@ async fn acquire_lock<H: Host, S: Session>(
     let result = result.map_err(unavailable)?;
     match parse_ownership_check(&result) {
         Some((pid, true)) => Ok(pid.clone()),
-        // Behind a pooler, the lock may be on a different backend.
+        // Behind a transaction-mode pooler, the check may have run on another server connection
+        // than the one that took the lock.
         _ => Err(GuardError::Unavailable(Cause::fixed(
             "the server does not show the lock that was just acquired",
         ))),
     }
 }
 
-/// The work to run while a guard is held.
+/// The work to run while holding a write guard, the advisory lock that excludes other writers.
 pub trait GuardedWork<S: Session>: Send {
     /// The result of the work.
     type Output: Send;
@@ -354,16 +366,19 @@ pub enum GuardedError<E> {
     /// The work failed. The guard may or may not have been held throughout.
     #[error("the guarded work failed")]
     Body(E),
-    /// The work completed, but the guard may have been lost before it finished.
+    /// The work completed, but the release of the guard's lock was not confirmed. The lock may have
+    /// been lost before the work finished, so another writer may have run at the same time.
     #[error(transparent)]
     Unconfirmed(GuardError),
 }
 
-/// Runs `body` while holding the guard for configuration `id`.
+/// Acquires the write guard (an advisory lock) for configuration `id`, runs `body`, and releases
+/// the guard.
 ///
 /// # Errors
-/// An error from the body takes precedence: the connection is then closed, and errors from closing
-/// are ignored. If the body ignores a failed ownership check and continues, the release fails.
+/// Fails if the guard cannot be acquired, if the body fails, or if the release is not confirmed.
+/// After an error from the body, the connection is closed and any error from closing it is ignored.
+/// If the body ignores a failed ownership check and continues, the release fails.
 pub async fn guarded<H: Host, B: GuardedWork<H::Session>>(
     host: &H,
     id: &str,

@@ -1,9 +1,14 @@
 //! A write guard: an advisory-lock mutex that allows one writer per configuration at a time.
 //!
+//! A *configuration* is whatever the writers must not apply concurrently, such as the settings of
+//! one data synchronization, and is identified by a string. The *destination* is the system that
+//! they write to. A *run* is one call of [`apply`] or [`sync`].
+//!
 //! A writer holds a PostgreSQL advisory lock, keyed by the configuration, on a dedicated
-//! connection. Before each operation it verifies that it still holds the lock. Writes to the
-//! destination use a different client, so a lock lost between the check and the write is detected
-//! only by the next check. The outcome is then reported as *ambiguous*, never as a success.
+//! connection. Before each operation it verifies that it still holds the lock, which is called an
+//! *ownership check*. Writes to the destination use a different client, so a lock lost between the
+//! check and the write is detected only by the next check. The outcome is then reported as
+//! *ambiguous*, never as a success.
 //!
 //! | Topic | See |
 //! | --- | --- |

@@ -4,25 +4,28 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Rounds the deadline down. Less than a millisecond becomes 0, which means no timeout.
+    /// Rounds the lock timeout down. Less than a millisecond becomes 0, which means no timeout.
     FloorDeadline,
     /// Checks ownership by trying to lock again. This succeeds whenever no other session holds the
     /// lock, so a lost lock is silently reacquired.
     ProveByLocking,
-    /// Checks ownership without comparing the backend PID, so another session's lock is accepted.
+    /// Checks in `pg_locks` that the lock is held, but not by which backend PID. The check then
+    /// passes even if another session holds the lock.
     ProveWithoutPid,
-    /// Checks ownership without comparing the kind of key, so a lock on a pair of integers with the
-    /// same halves is accepted.
+    /// Checks in `pg_locks` that the lock is held, but ignores `objsubid`, which distinguishes a
+    /// `bigint` key from a pair of `int` keys. An unrelated lock on two integers that equal the
+    /// halves of the guard's key then passes the check.
     ProveWithoutKind,
-    /// Reads the key in the wrong byte order. Such writers exclude each other, but not correct
-    /// writers.
+    /// Derives the lock key in the wrong byte order. Writers with this bug exclude each other, but
+    /// do not exclude writers that use the correct key.
     SwappedKey,
-    /// Reads the schema before acquiring the guard, so another writer can change it in between.
+    /// Reads the destination's schema before acquiring the lock, so another writer can change it in
+    /// between.
     SchemaBeforeGuard,
 }
 
 impl Mutation {
-    /// All mutations, with their names in scenario files.
+    /// All deliberate bugs, each with the name by which a test's scenario file (TOML) selects it.
     pub const NAMED: [(&'static str, Mutation); 6] = [
         ("floor-deadline", Mutation::FloorDeadline),
         ("prove-by-locking", Mutation::ProveByLocking),

@@ -25,7 +25,7 @@ impl OperationKind {
     }
 }
 
-/// One write to the destination.
+/// One write in a plan: the creation, update or deletion of an object in the destination system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The operation's name in reports. Must be unique within the plan.
@@ -36,10 +36,12 @@ pub struct Operation {
     pub content: Arc<str>,
 }
 
-/// The operations to apply, and the destination state that they were computed for.
+/// A list of writes to apply to a destination system, and the schema of that system for which they
+/// were computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The id of the configuration that the plan belongs to.
+    /// The id of the configuration that the plan belongs to. It determines the lock key, so plans
+    /// with the same id are applied one at a time.
     pub configuration: Arc<str>,
     /// The fingerprint of the destination schema that the plan was computed for.
     pub schema: Arc<str>,

@@ -10,7 +10,8 @@ use super::error::{Cause, GuardError};
 use super::lock::{Guard, GuardOptions};
 use super::plan::{Operation, OperationKind, Plan};
 
-/// The system that receives the writes. It uses its own client, never the guard's connection.
+/// The system that a plan's operations are written to. An implementation uses its own client, never
+/// the connection that holds the guard's advisory lock.
 pub trait Destination: Send {
     /// The error type. It is shown to users, so it must not contain secrets.
     type Error: std::error::Error + Send + 'static;
@@ -25,31 +26,36 @@ pub trait Destination: Send {
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// Creates and stores plans for [`sync`].
+/// Creates and stores plans, which are lists of writes, for [`sync`].
 pub trait Workspace: Send {
     /// The error type.
     type Error: std::error::Error + Send + 'static;
 
-    /// Creates a plan for the given schema.
+    /// Computes the writes to make, for a destination whose schema has the fingerprint `schema`.
     fn plan(&mut self, schema: &str) -> impl Future<Output = Result<Plan, Self::Error>> + Send;
 
-    /// Publishes the plan. Called before anything is written.
+    /// Stores the plan where others can inspect it. Called before any of its operations is written
+    /// to the destination.
     fn publish(&mut self, plan: &Plan) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Returns the checksum of the plan as published.
+    /// Returns the checksum of the copy that [`publish`](Self::publish) has stored. Nothing is
+    /// written to the destination unless it equals [`Plan::checksum`].
     fn verify(&mut self, plan: &Plan) -> impl Future<Output = Result<String, Self::Error>> + Send;
 }
 
-/// Durable storage for the progress of a run.
+/// Durable storage for the progress of a run, which is one call of [`apply`] or [`sync`].
 pub trait Journal: Send {
     /// The error type.
     type Error: std::error::Error + Send + 'static;
 
-    /// Reserves the run's single write. Returns false if it is already done or in progress.
-    /// Implementations must decide this in one transaction, holding a lock on the run's row.
+    /// Records that this run is about to write its plan, so that a second attempt at the same run
+    /// cannot write it again. Returns false if the run has already written or is writing.
+    /// Implementations must check and record this in one transaction, while they hold a lock on the
+    /// run's row.
     fn reserve(&mut self) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Stores the report so far. Called before recording success and after any failure.
+    /// Stores the run's report. Called once when the run ends, whether it failed or not, and before
+    /// [`succeed`](Self::succeed). Not called if the run stopped before it had reserved its write.
     fn checkpoint(
         &mut self,
         report: &Report,
@@ -59,30 +65,35 @@ pub trait Journal: Send {
     fn succeed(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// The caller's approval of a run.
+/// The caller's permission to write a plan. [`apply`] and [`sync`] check it before they connect or
+/// write anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Confirmation {
-    /// The configuration that the run is registered for, if any.
+    /// The id of the configuration that the caller permits writing. The run is rejected if this is
+    /// `None` or differs from the id of the configuration being written.
     pub binding: Option<Arc<str>>,
-    /// The checksum of the reviewed plan ([`apply`]).
+    /// The checksum of the plan that was reviewed. [`apply`] rejects a plan with any other
+    /// checksum, and every plan if this is `None`. [`sync`] ignores this field.
     pub checksum: Option<Arc<str>>,
-    /// Whether an unreviewed plan may be written ([`sync`]).
+    /// Whether [`sync`] may write the plan that it creates, which nobody has reviewed. [`apply`]
+    /// ignores this field.
     pub write: bool,
 }
 
-/// Whether a run's writes were applied.
+/// Whether the writes of a plan were applied to the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// All writes were applied, and the guard was held throughout.
     Succeeded,
     /// No write was applied.
     Failed,
-    /// Some writes may have been applied, possibly one more than recorded. An operator must inspect
-    /// the destination.
+    /// The run failed after it had sent a write, so some or all writes may have been applied. That
+    /// includes a write that was sent but not confirmed ([`Report::uncertain`]). An operator must
+    /// inspect the destination.
     Ambiguous,
 }
 
-/// How a run ended.
+/// How far a run, which is one call of [`apply`] or [`sync`], got before it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Execution {
     /// The run completed.
@@ -93,12 +104,13 @@ pub enum Execution {
     Interrupted,
 }
 
-/// The phase in which a run stopped.
+/// The phase in which a run, which is one call of [`apply`] or [`sync`], stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RunPhase {
-    /// Validating the confirmation, before acquiring the guard.
+    /// Checking that the caller's [`Confirmation`] permits the run, before acquiring the guard.
     Checks,
-    /// Reserving the write.
+    /// Recording in the journal that this run is about to write, so that it cannot write twice
+    /// ([`Journal::reserve`]).
     Reserve,
     /// Acquiring the guard.
     Acquire,
@@ -106,15 +118,15 @@ pub enum RunPhase {
     Schema,
     /// Creating the plan.
     Plan,
-    /// Publishing the plan.
+    /// Storing the plan where others can inspect it ([`Workspace::publish`]).
     Publish,
-    /// Verifying the published plan.
+    /// Comparing the checksum of the stored plan with that of the plan to be written.
     Verify,
-    /// Checking ownership or writing an operation.
+    /// Writing the plan's operations, or checking between them that the lock is still held.
     Apply,
     /// Releasing the guard.
     Release,
-    /// Storing the final checkpoint or recording success.
+    /// Storing the final report in the journal, or recording there that the run succeeded.
     Record,
 }
 
@@ -122,22 +134,25 @@ pub enum RunPhase {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The run is not registered for this configuration.
+    /// The caller's [`Confirmation::binding`] does not name the configuration being written, or the
+    /// workspace created a plan for another configuration.
     #[error("the run is not bound to this configuration")]
     Binding,
-    /// The plan differs from the one that was reviewed.
+    /// The plan's checksum differs from that of the reviewed plan ([`apply`]), or from that of its
+    /// published copy ([`sync`]).
     #[error("the plan's checksum differs from the confirmed one")]
     Checksum,
-    /// The write was not confirmed.
+    /// [`sync`] was called without permission to write: [`Confirmation::write`] is false.
     #[error("the write was not confirmed")]
     Unconfirmed,
-    /// The run's single write is already reserved.
+    /// The journal shows that this run has already written its plan or is writing it. A run may
+    /// write only once.
     #[error("the run has already written or is about to write")]
     Reserved,
     /// The destination's schema differs from the one that the plan was computed for.
     #[error("the destination's schema does not match the plan")]
     Schema,
-    /// The guard failed.
+    /// The write guard's lock could not be acquired, was lost, or its release was not confirmed.
     #[error(transparent)]
     Guard(#[from] GuardError),
     /// The destination, the workspace or the journal returned an error.
@@ -156,7 +171,9 @@ pub struct Report {
     pub reconciliation_required: bool,
     /// Operations that the destination confirmed.
     pub completed: Vec<Arc<str>>,
-    /// Operations that were not sent: deletes, and everything after a failure.
+    /// The names of the operations that were not sent: deletes, which are never executed, and the
+    /// operations that remained after a failure. Empty if the run stopped before it reached the
+    /// operations.
     pub skipped: Vec<Arc<str>>,
     /// The operation that was sent but not confirmed, if any.
     pub uncertain: Option<Arc<str>>,
@@ -164,7 +181,8 @@ pub struct Report {
     pub stopped: Option<(RunPhase, RunError)>,
 }
 
-/// Checks ownership of a guard around each write, and tracks whether any write was sent.
+/// Checks before each write, and after the last, that a guard's lock is still held. It also tracks
+/// whether any write was sent, because only then can a failure have changed the destination.
 #[derive(Debug)]
 pub struct Ownership<'a, S: Session> {
     guard: &'a mut Guard<S>,
@@ -330,7 +348,8 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         let checks = matches!(stopped, Some((RunPhase::Checks | RunPhase::Reserve, _)));
         self.set_outcome(stopped.is_none());
         self.report.stopped = stopped.clone();
-        // A run that was rejected before it started has nothing to store.
+        // A run that was not permitted, or could not reserve its write, has not started and has no
+        // report to store.
         if !checks && let Err(error) = journal.checkpoint(&self.report).await {
             stopped.get_or_insert((RunPhase::Record, self.wrap_error(&error)));
         }
@@ -355,7 +374,7 @@ impl<'a, H: Host> GuardedRun<'a, H> {
     }
 }
 
-/// Checks that the run is registered for this configuration.
+/// Checks that the caller's confirmation permits writing the configuration with this id.
 fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(), RunFailure> {
     if confirmation.binding.as_deref() == Some(configuration) {
         Ok(())
@@ -364,9 +383,13 @@ fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(),
     }
 }
 
-/// Applies a reviewed plan. Validates the confirmation, acquires the guard, checks the current
-/// schema, writes the operations, verifies ownership once more, releases the guard and records the
-/// result.
+/// Writes a plan that has been reviewed to `destination`, while holding the write guard (an
+/// advisory lock) for the plan's configuration.
+///
+/// It checks that `confirmation` names this plan, reserves the run in `journal` and acquires the
+/// guard. It then checks that the destination's schema still matches the plan, and writes the
+/// operations. It verifies that the lock is held before each write and after the last. Finally it
+/// releases the guard and records the result in `journal`.
 ///
 /// No connection is opened if the plan is not the confirmed one.
 pub async fn apply<H: Host>(
@@ -407,9 +430,13 @@ pub async fn apply<H: Host>(
     run.finish(result, journal).await
 }
 
-/// Creates and applies a plan while holding the guard. Reads the schema, then creates, publishes
-/// and verifies the plan, writes it, verifies ownership once more, releases the guard and records
-/// the result. The confirmation must allow writing an unreviewed plan.
+/// Creates a plan and writes it to `destination` without a review, while holding the write guard
+/// (an advisory lock) for `configuration`. `confirmation` must allow writing an unreviewed plan.
+///
+/// It reserves the run in `journal`, acquires the guard and reads the destination's schema.
+/// `workspace` then creates the plan, publishes it, and returns the checksum of the published copy,
+/// which must match. The operations are written as in [`apply`]. Finally it releases the guard and
+/// records the result in `journal`.
 pub async fn sync<H: Host>(
     host: &H,
     configuration: &str,

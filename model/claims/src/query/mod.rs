@@ -10,8 +10,8 @@
 //! }
 //! ```
 //!
-//! The conversions work on [`Value`], above the driver, so they are the same under the model checker
-//! and in production.
+//! The conversions are to and from [`Value`], and do not involve the database driver. They are
+//! therefore the same under the model checker and in production.
 //!
 //! | Rust type | Feature | PostgreSQL | MySQL, MariaDB | SQLite |
 //! | --- | --- | --- | --- | --- |

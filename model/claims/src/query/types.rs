@@ -1,6 +1,7 @@
 //! Conversions between Rust types and SQL values.
 //!
-//! A type is read from every variant in which some database returns it.
+//! Databases return the same kind of data in different variants of `Value`, and decoding accepts
+//! all of them. For example, a `bool` is read from PostgreSQL's boolean and from MySQL's integer.
 
 use rowlock_model::Value;
 use rust_decimal::Decimal;
@@ -9,7 +10,8 @@ use super::{ConversionError, Decode, Encode};
 
 type Converted<T> = Result<T, ConversionError>;
 
-/// Returns the error for a value of the wrong kind. The value itself may be confidential.
+/// Returns the error for a value of the wrong kind. The message names only the kind, because the
+/// value itself may be confidential.
 fn mismatch<T>(value: &Value) -> Converted<T> {
     let kind = match value {
         Value::Null => "NULL",
@@ -58,7 +60,7 @@ macro_rules! integers {
         decode! {
             $ty {
                 Value::Int(number) => i128::from(*number).try_into()?,
-                // `sum` returns a decimal.
+                // Accept a whole decimal, because SQL's `sum` of integers can return one.
                 Value::Decimal(number) if number.is_integer() => {
                     number.normalize().mantissa().try_into()?
                 },
@@ -158,7 +160,8 @@ mod json {
             Ok(Json(match value {
                 Value::Text(text) => serde_json::from_str(text)?,
                 Value::Bytes(bytes) => serde_json::from_slice(bytes)?,
-                // SQLite converts a JSON number in a column that is declared as `JSON`.
+                // In a column that is declared as `JSON`, SQLite stores the text of a JSON number
+                // as an integer or a float.
                 Value::Int(_) | Value::Float(_) => serde_json::from_str(&value.to_string())?,
                 other => return mismatch(other),
             }))

@@ -5,11 +5,12 @@
 //!
 //! * State left in memory by an earlier attempt: [`TransactionBody::reset`] runs before every
 //!   attempt.
-//! * Errors that the body ignores. PostgreSQL rejects all later statements with 25P02, which hides
-//!   the cause, and turns `COMMIT` into `ROLLBACK`. MySQL and MariaDB let the body continue:
-//!   outside any transaction after a deadlock, and with one statement missing after a lock wait
-//!   timeout (1205), which would commit partial work. The loop treats such an attempt as failed,
-//!   whatever the body returns.
+//! * Errors that the transaction's body ignores. PostgreSQL rejects all later statements with
+//!   25P02, which hides the cause, and turns `COMMIT` into `ROLLBACK`. MySQL and MariaDB let the
+//!   body continue. After a deadlock, its statements run outside any transaction. After a lock wait
+//!   timeout (1205), one statement is missing, so a commit would store partial work. The loop
+//!   treats such an attempt as failed even if the body reports success. For a lock wait timeout,
+//!   this requires [`RetryPolicy::retry_on_contention`].
 //! * A connection lost during `COMMIT`: the outcome is unknown, so the transaction is not retried.
 
 #[cfg(any(test, feature = "mutations"))]
@@ -71,7 +72,8 @@ pub enum TransactionError<R> {
     /// rolled back.
     #[error(transparent)]
     Database(DbError),
-    /// Every attempt failed with a conflict and was rolled back. Try again later.
+    /// Every attempt failed with a retryable error, such as a serialization failure, a deadlock or
+    /// a lost connection. Nothing was committed. Try again later.
     #[error("gave up after {attempts} attempts: {last}{}", conflict_detail(last))]
     Exhausted {
         /// The number of attempts made.
@@ -111,7 +113,8 @@ pub struct RetryPolicy {
     pub max_backoff: Duration,
     /// Whether to retry when a lock is not available in time (`NOWAIT`, lock timeouts).
     pub retry_on_contention: bool,
-    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
+    /// A deliberate bug to inject, for testing that the model checker finds it. This is always
+    /// `None` unless the `mutations` feature is enabled.
     pub mutation: Option<Mutation>,
 }
 
@@ -128,9 +131,10 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Returns the default policy for a database. It always retries conflicts (40001, 40P01; 1213,
-    /// 3058, 1020; SQLite 517). It also retries lock timeouts on databases that report ordinary
-    /// write contention that way.
+    /// Returns the default policy for a database. It always retries serialization failures and
+    /// deadlocks (40001 and 40P01 on PostgreSQL; 1213, 3058 and 1020 on MySQL and MariaDB; 517 on
+    /// SQLite). It also retries lock timeouts on the databases that report ordinary write
+    /// contention that way.
     ///
     /// | | PostgreSQL | MySQL, MariaDB | SQLite |
     /// | --- | --- | --- | --- |
@@ -171,10 +175,13 @@ impl RetryPolicy {
 #[derive(Debug)]
 pub struct TrackedSession<'a, S> {
     session: &'a mut S,
-    /// The last error other than 25P02, which only indicates an earlier error.
+    /// The last error of a statement, not counting PostgreSQL's 25P02 ("current transaction is
+    /// aborted"), which only says that an earlier statement failed.
     cause: Option<DbError>,
-    /// The first error after which the transaction must not commit. Not used on PostgreSQL, which
-    /// enforces this itself.
+    /// The first serialization failure, deadlock or lock timeout. The server has undone at least
+    /// one statement, so the attempt is retried if the policy allows it, even if the body ignores
+    /// the error. Always `None` on PostgreSQL, which itself aborts the transaction after a failed
+    /// statement.
     fatal: Option<DbError>,
     mutation: Option<Mutation>,
 }
@@ -203,8 +210,9 @@ impl<'a, S: Session> TrackedSession<'a, S> {
         }
     }
 
-    /// Returns the error, if any, with which MySQL or MariaDB rolled back the transaction. Any
-    /// further statement would be autocommitted.
+    /// Returns the error, such as a deadlock, after which MySQL or MariaDB rolled back the whole
+    /// transaction, if there was one. No further statement may be sent, because it would run
+    /// outside the transaction and be autocommitted.
     fn rollback_error(&self) -> Option<DbError> {
         let auto_rollback = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
         let lost = self.fatal.as_ref()?;
@@ -270,8 +278,8 @@ impl Begin {
                 is_script = true;
                 format!("SET TRANSACTION ISOLATION LEVEL {level}; START TRANSACTION")
             }
-            // A deferred transaction that writes later can fail without waiting
-            // (SQLITE_BUSY_SNAPSHOT).
+            // Take the write lock at the start. A deferred transaction that reads first and writes
+            // later can fail without waiting (`SQLITE_BUSY_SNAPSHOT`).
             (Dialect::Sqlite, _) => "BEGIN IMMEDIATE".to_owned(),
         };
         Begin { sql, is_script }
@@ -294,7 +302,8 @@ enum AttemptError<R> {
     Application(R),
     /// The error that failed the attempt. The transaction is not committed.
     Error(DbError),
-    /// The body succeeded, but the commit rolled back.
+    /// The body ignored a failed statement and reported success, so the server answered `COMMIT`
+    /// with a rollback. Holds the error of that statement.
     RolledBack(DbError),
     Ambiguous(DbError),
 }

@@ -4,14 +4,16 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {
-    /// Lets the body continue and commit after an error that doomed the attempt.
+    /// Lets the transaction continue and commit after its body has ignored a deadlock or lock
+    /// timeout on a database other than PostgreSQL. Only a part of its work is then stored.
     ContinueAfterError,
-    /// Assumes that `COMMIT` succeeded without checking its command tag.
+    /// Assumes that `COMMIT` succeeded without checking its command tag. In a failed transaction,
+    /// PostgreSQL answers `COMMIT` without an error, but with the tag `ROLLBACK`.
     IgnoreCommitTag,
 }
 
 impl Mutation {
-    /// All mutations, with their names in scenario files.
+    /// All deliberate bugs, each with the name by which a test's scenario file (TOML) selects it.
     pub const NAMED: [(&'static str, Mutation); 2] = [
         ("go-on-after-error", Mutation::ContinueAfterError),
         ("ignore-commit-tag", Mutation::IgnoreCommitTag),

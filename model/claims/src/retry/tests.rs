@@ -8,8 +8,8 @@ fn serialization() -> DbError {
     )
 }
 
-/// A transaction that adds to a balance and records that in memory, which is only correct if it is
-/// reset between attempts.
+/// A transaction that adds to a balance and also records the deposit in memory. The record is
+/// correct only if it is reset between attempts. With `swallow`, failed statements are ignored.
 #[derive(Default)]
 struct Deposit {
     resets: u32,

@@ -7,7 +7,8 @@ use sqlx::{Arguments, Encode, Type};
 /// which MySQL converts and SQLite's own functions expect.
 ///
 /// # Errors
-/// Fails with the error code `code`. For an interval or an array, the message is `unsupported`.
+/// Fails if the value is an interval or an array, with `unsupported` as the message, or if sqlx
+/// cannot encode it. In both cases the error has the code `code`.
 pub(super) fn add<A: Arguments>(
     arguments: &mut A,
     value: &Value,

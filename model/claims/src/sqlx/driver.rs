@@ -21,7 +21,8 @@ impl<DB: sealed::Driver> Driver for DB {}
 pub(super) mod sealed {
     use super::*;
 
-    /// The rows of each statement, followed by its summary.
+    /// The stream with which the server answers a request. For each statement, it yields the rows
+    /// and then a summary with the number of affected rows.
     pub(in crate::sqlx) type Response<'c, DB> =
         BoxStream<'c, sqlx::Result<Either<<DB as Database>::QueryResult, <DB as Database>::Row>>>;
 
@@ -51,11 +52,12 @@ pub(super) mod sealed {
 pub(super) fn convert_error<DB: Driver>(error: sqlx::Error) -> DbError {
     match error {
         sqlx::Error::Database(error) => DB::server_error(&*error),
-        // The message may quote the URL, with its password.
+        // Do not pass on sqlx's message, which may quote the URL with its password.
         sqlx::Error::Configuration(_) => {
             DbError::new(ErrorClass::Other, "08001", "invalid connection options")
         }
-        // Retrying cannot help if the number of arguments is wrong.
+        // The number of arguments is wrong. Do not report this as a lost connection, which callers
+        // would retry in vain.
         sqlx::Error::Protocol(message) if message.contains("parameters were provided") => {
             DbError::new(ErrorClass::Invalid, "07001", message)
         }
@@ -114,21 +116,24 @@ pub(super) async fn run<DB: Driver>(
             Ok(None) => break,
             Ok(Some(Either::Right(row))) => rows.push(row),
             Ok(Some(Either::Left(summary))) => {
-                // A `CALL` has several results.
+                // A `CALL` has several results, so there can be more results than statements. The
+                // extra ones are attributed to the last statement.
                 let statement = statements.get(batch.replies.len()).or(statements.last());
                 let statement = statement.copied().unwrap_or_default();
                 let mut tag = command_tag(statement, state.dialect);
                 if state.record_success(statement) {
                     tag = "ROLLBACK".into();
                 }
-                // SQLite reports the count of the most recent write, even for a later statement.
+                // For a statement that does not write, SQLite repeats the row count of the most
+                // recent write, so that count is ignored.
                 let is_write = sql_text::Verb::of_tag(&tag).is_write();
                 let has_count = is_write || state.dialect != Dialect::Sqlite;
                 let columns = rows.first().map(columns::<DB>).unwrap_or_default();
                 let decoded: Result<_, _> = rows.drain(..).map(|row| values::<DB>(&row)).collect();
                 batch.replies.push(QueryResult {
                     columns,
-                    // Keep reading after a failure, so that `state` sees every statement.
+                    // If a row cannot be decoded, keep reading the response, so that `state` is
+                    // updated for every statement that the server has run.
                     rows: decoded.unwrap_or_else(|cause| {
                         let message = format!("cannot decode a row: {cause}");
                         batch.error = Some(DbError::new(ErrorClass::Invalid, "22000", message));

@@ -24,8 +24,9 @@
 //!
 //! # Connections
 //!
-//! A [`SqlxSession`] takes a connection from the pool. Only [`SqlxSession::release`] returns it, and
-//! only if it is clean. Dropping the session closes the connection, as it does in the simulator.
+//! A [`SqlxSession`] takes a connection from the pool. Only [`SqlxSession::release`] returns it,
+//! and only if it has no open transaction or changed session state. Dropping the session closes the
+//! connection, as it does in the simulator.
 //!
 //! # Differences from the simulator
 //!
@@ -82,7 +83,8 @@ impl<DB: Driver> SqlxHost<DB> {
     /// autocommit mode, which is the default.
     ///
     /// # Errors
-    /// A `MySqlPool` is queried to tell MySQL from MariaDB, which fails if it cannot connect.
+    /// Fails only for a `MySqlPool`, if the query that distinguishes MySQL from MariaDB fails, for
+    /// example because no connection can be opened.
     pub async fn new(name: impl Into<Arc<str>>, pool: sqlx::Pool<DB>) -> Result<Self, DbError> {
         let mut host = SqlxHost {
             pool,
@@ -106,8 +108,8 @@ impl<DB: Driver> SqlxHost<DB> {
         self.dialect
     }
 
-    /// Returns the sqlx pool in the form that a queue needs. It keeps no idle connections of its
-    /// own, so the limits and health checks of the sqlx pool apply.
+    /// Wraps the sqlx pool in the [`Pool`] type that a job queue is opened with. The wrapper keeps
+    /// no idle connections of its own, so the limits and health checks of the sqlx pool apply.
     pub fn claim_pool(&self) -> Pool<Self> {
         let max = self.pool.options().get_max_connections() as usize;
         let host_pool = HostPool {
@@ -117,7 +119,9 @@ impl<DB: Driver> SqlxHost<DB> {
         Pool::with_host_pool(self.clone(), max, Some(host_pool))
     }
 
-    /// sqlx's `try_acquire` is no substitute: it neither opens nor tests a connection.
+    /// Returns whether every connection that the sqlx pool may open is in use, so that acquiring
+    /// one would wait. sqlx's `try_acquire` cannot be used instead of this check, because it
+    /// neither opens a new connection nor tests an idle one.
     fn is_exhausted(&self) -> bool {
         self.pool.num_idle() == 0 && self.pool.size() >= self.pool.options().get_max_connections()
     }
@@ -172,7 +176,8 @@ impl<DB: Driver> Host for SqlxHost<DB> {
     }
 }
 
-/// A handle to a Tokio task. Dropping it detaches the task. Joining it resumes the task's panic.
+/// A handle to a Tokio task. Dropping the handle lets the task keep running. If the task panicked,
+/// joining it continues that panic in the caller.
 #[derive(Debug)]
 pub struct TokioTask<T>(tokio::task::JoinHandle<T>);
 
@@ -191,15 +196,16 @@ impl<T: Send + 'static> Task<T> for TokioTask<T> {
 }
 
 impl<DB: Driver> LeaseDelivery<SqlxHost<DB>> {
-    /// Acknowledges the job in your transaction, so that your writes and the acknowledgment commit
-    /// together. This is [`settle_in`](Self::settle_in) on a [`TransactionSession`], and sends the
-    /// same statement as under the model checker.
+    /// Acknowledges the job (marks it as done) in your sqlx transaction, so that your writes and
+    /// the acknowledgment commit together. This calls [`settle_in`](Self::settle_in) with a
+    /// [`TransactionSession`], so it sends the same statement as the code that is model-checked.
     ///
     /// # Errors
     /// Returns [`ClaimError::LeaseLost`] if another worker has taken the job over. **Roll back on
     /// any error**, for example by dropping the transaction.
     pub async fn ack_in(&mut self, tx: &mut Transaction<'_, DB>) -> Result<(), ClaimError> {
-        // MySQL and MariaDB need not be told apart: the queue has already generated its SQL.
+        // `DB::DIALECT` is MySQL even on MariaDB. That does not matter here, because the queue has
+        // already generated its SQL.
         let mut session = TransactionSession::new(tx, DB::DIALECT);
         self.settle_in(&mut session, Settlement::Ack).await
     }

@@ -31,8 +31,9 @@ impl Driver for Postgres {
             let added = arguments.add(Argument(value));
             added.map_err(|cause| DbError::new(ErrorClass::Invalid, "22023", cause.to_string()))?;
         }
-        // sqlx would reuse a statement that was prepared with other argument types, and the server
-        // would then misread the bytes. The comment gives each combination its own cache entry.
+        // sqlx caches prepared statements by their text alone. It would reuse one that was prepared
+        // with other argument types, and the server would then misread the bytes. Appending the
+        // types in an SQL comment gives each combination of types its own cache entry.
         let types: Vec<u32> = args.iter().map(encode::oid).collect();
         let sql = AssertSqlSafe(format!("{sql}\n/* {types:?} */"));
         Ok(connection.fetch_many((sql, Some(arguments))))
@@ -50,7 +51,8 @@ impl Driver for Postgres {
         let ty = value.type_info();
         let format = match value.format() {
             PgValueFormat::Text => Format::Text,
-            // `kind` panics on the unresolved types of a result in text format.
+            // The binary format of an enum or `citext` is its text. This arm must come second,
+            // because `kind` panics on the unresolved types of a result in text format.
             _ if matches!(ty.kind(), PgTypeKind::Enum(_)) || ty.name() == "citext" => Format::Text,
             PgValueFormat::Binary => Format::Binary,
         };

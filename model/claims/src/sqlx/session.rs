@@ -15,7 +15,8 @@ use super::driver::{self, Driver, convert_error};
 use super::state::SessionState;
 use crate::transaction::reject_transaction_control;
 
-/// A connection from the pool, which is closed on drop unless it has been taken out.
+/// A connection checked out of the sqlx pool, with its tracked state. Dropping this closes the
+/// connection, unless it has been removed from `connection`, as `return_to_pool` does.
 #[derive(Debug)]
 struct Checkout<DB: Driver> {
     connection: Option<PoolConnection<DB>>,
@@ -46,7 +47,8 @@ impl<DB: Driver> Drop for Checkout<DB> {
 #[derive(Debug)]
 enum Owner<DB: Driver> {
     Session(Checkout<DB>),
-    /// The task that runs the latest request. It returns the connection when it is done.
+    /// The connection is with the Tokio task that runs the latest request. The task hands it back
+    /// as its result.
     Task(RequestTask<DB>),
     /// The connection is closed.
     Nobody,
@@ -67,7 +69,8 @@ impl<DB: Driver> Owner<DB> {
         std::mem::replace(self, Owner::Nobody)
     }
 
-    /// Waits until all requests have finished, and takes the connection. Cancellation is harmless.
+    /// Waits until all requests have finished, and takes the connection. Returns `None` if it is
+    /// closed. If this future is dropped while it waits, the running request keeps the connection.
     async fn take_when_idle(&mut self) -> Option<Checkout<DB>> {
         if let Owner::Task(task) = self {
             let checkout = (&mut task.0).await;
@@ -133,7 +136,9 @@ impl<DB: Driver> SqlxSession<DB> {
         });
     }
 
-    /// Queues a request after the earlier ones when first polled, and waits for its result.
+    /// Calls `run` with the connection in a new Tokio task, after all earlier requests have
+    /// finished, and waits for its result. The task starts when this future is first polled, and
+    /// continues even if this future is dropped.
     async fn request<T: Send + 'static>(
         &mut self,
         run: impl FnOnce(&mut Checkout<DB>) -> BoxFuture<'_, Result<T, DbError>> + Send + 'static,
@@ -208,7 +213,8 @@ pub struct TransactionSession<'t, DB: Driver> {
 }
 
 impl<'t, DB: Driver> TransactionSession<'t, DB> {
-    /// Borrows `tx`, whose dialect [`SqlxHost::dialect`](super::SqlxHost::dialect) returns.
+    /// Creates a session that runs its statements in `tx`. Pass the value of
+    /// [`SqlxHost::dialect`](super::SqlxHost::dialect) as `dialect`.
     pub fn new(tx: &'t mut Transaction<'_, DB>, dialect: Dialect) -> Self {
         TransactionSession {
             connection: tx,

@@ -1,6 +1,8 @@
-//! Follows the state of a connection, which sqlx does not expose, from the statements sent on it.
+//! Tracks the state of a connection, such as whether a transaction is open. sqlx does not expose
+//! that state, so it is derived from the statements sent on the connection.
 //!
-//! When in doubt, the connection counts as dirty, which only costs a new connection.
+//! A statement with unknown effects is assumed to have changed the session. At worst, the
+//! connection is then closed instead of reused, and the pool opens a new one.
 
 use rowlock_codec::command::{leading_tokens, tokens};
 use rowlock_model::{DbError, Dialect, TransactionStatus};
@@ -18,7 +20,9 @@ const SESSION_LOCKS: [&str; 5] = [
 #[derive(Debug)]
 pub(super) struct SessionState {
     pub(super) dialect: Dialect,
-    /// Stays open until a statement ends it, even if the server has rolled back on its own.
+    /// The status of the transaction, derived from the statements sent. It counts as open until a
+    /// statement such as `COMMIT` or `ROLLBACK` ends it, even if the server has already rolled it
+    /// back, as MySQL does after a deadlock.
     pub(super) transaction: TransactionStatus,
     /// Whether the connection accepts no more statements.
     pub(super) is_broken: bool,
@@ -39,12 +43,15 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the connection is as it was found, apart from advisory locks.
+    /// Returns whether the connection can be reused: it works, has no open transaction, and its
+    /// session state is unchanged. Advisory locks are not considered, because the caller can
+    /// release them.
     pub(super) fn is_clean(&self) -> bool {
         self.transaction == TransactionStatus::Idle && !self.is_broken && !self.is_altered
     }
 
-    /// Records the effects that a statement may have even if it fails.
+    /// Records that `sql` was sent, and so may have changed the session's state or taken an
+    /// advisory lock. A statement can have these effects even if it fails.
     pub(super) fn record_sent(&mut self, sql: &str) {
         let words = leading_tokens(sql, self.dialect, 2);
         let word = |index: usize| words.get(index).map_or("", String::as_str);
@@ -78,7 +85,8 @@ impl SessionState {
             _ if ends && has("CHAIN") && !has("NO") => InTransaction,
             _ if ends => Idle,
             "BEGIN" | "START" | "SAVEPOINT" | "ROLLBACK" => InTransaction,
-            // On MySQL, this waits for the next transaction.
+            // On MySQL, `SET TRANSACTION` applies to the next transaction. Count that transaction
+            // as open, so that the setting does not reach the connection's next user.
             "SET" if has("TRANSACTION") && self.dialect != Dialect::Postgres => InTransaction,
             _ => self.transaction,
         };
@@ -93,7 +101,8 @@ impl SessionState {
         if self.transaction != TransactionStatus::Idle {
             self.transaction = TransactionStatus::Failed;
         }
-        // A cached statement is stale, and would fail again for the connection's next user.
+        // These codes can mean that a prepared statement in sqlx's cache is no longer valid. It
+        // would fail again for the connection's next user, so prevent the reuse.
         self.is_altered |= matches!(&*error.code, "0A000" | "26000");
     }
 }

@@ -17,14 +17,16 @@ use crate::claim::token::TokenRule;
 use crate::claim::trace::traced;
 use crate::retry::Begin;
 
-/// The step of the statement in schedules and reports.
+/// The label of the batch statement in the model checker's schedules and reports.
 const STEP: &str = "ack-batch";
 
-/// The known effect of a batch statement.
+/// The result of a statement that acknowledges a batch of jobs, when that result is known.
 enum BatchOutcome {
     /// The number of rows that were acknowledged for each job.
     Affected(Vec<u64>),
-    /// Some leases were lost, and the server does not say which. Nothing was acknowledged.
+    /// The statement matched only some of the rows, because the leases of the others were lost.
+    /// MySQL and MariaDB do not report which rows matched, so it was rolled back and nothing was
+    /// acknowledged.
     RolledBack,
 }
 
@@ -55,8 +57,10 @@ impl<H: Host> LeaseDelivery<H> {
     }
 }
 
-/// Returns how many leading deliveries one statement can acknowledge. A row that was claimed again
-/// after its lease expired has two deliveries with different tokens, which must be kept apart.
+/// Returns how many jobs at the start of `deliveries` one statement can acknowledge. They must
+/// belong to the same queue and to distinct rows. A row appears twice if this process claimed it
+/// again after its lease expired. Those two claims have different tokens, so they need separate
+/// statements.
 fn batch_len<H: Host>(deliveries: &[LeaseDelivery<H>]) -> usize {
     let fits = |(index, delivery): &(usize, &LeaseDelivery<H>)| {
         let is_same_row = |other: &LeaseDelivery<H>| other.job.id() == delivery.job.id();
@@ -67,7 +71,8 @@ fn batch_len<H: Host>(deliveries: &[LeaseDelivery<H>]) -> usize {
     candidates.take_while(fits).count()
 }
 
-/// Acknowledges deliveries of distinct rows of one queue.
+/// Acknowledges several leased jobs with one statement, and returns the result for each. The jobs
+/// must be distinct rows of one queue.
 async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(), ClaimError>> {
     let shared = Arc::clone(&batch[0].shared);
     let mut results = vec![Err(ClaimError::LeaseLost); batch.len()];
@@ -102,7 +107,9 @@ async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(),
     results
 }
 
-/// Sends the batch, and sends it once more if the connection is lost and that is safe.
+/// Sends the statement that acknowledges the jobs, and sends it once more if the connection is
+/// lost. If the first attempt may have taken effect, it is repeated only with fencing tokens, which
+/// ensure that it cannot match a later claim of the same row.
 async fn send_with_retry<H: Host>(
     shared: &Shared<H>,
     held: &[Settling<'_>],
@@ -177,7 +184,8 @@ async fn send_counting<H: Host>(
     let host = shared.pool.host();
     let jobs = params.batch_ids.len();
     host.name_step("begin");
-    // At REPEATABLE READ, the statement would also lock gaps and keep the rows that do not match.
+    // Use READ COMMITTED. At REPEATABLE READ, the statement would also take gap locks, and would
+    // keep its locks on the rows that do not match.
     let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
     let begun = begin.send(&mut *session).await;
     begun.map_err(ClaimError::Database)?;

@@ -71,7 +71,8 @@ impl SqlBuilder<'_> {
         w.raw(", 256))");
     }
 
-    /// Writes a query for the id and lock name of claimable rows, in claim order.
+    /// Writes a query for the id and lock name of claimable rows, ordered by priority, due time and
+    /// id.
     fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
         let table = self.table;
         w.raw("SELECT ").ident(&table.id).raw(" AS row_id, ");
@@ -82,13 +83,14 @@ impl SqlBuilder<'_> {
         self.order_by(w, "");
     }
 
-    /// Builds the query for a claim's candidates. With `probe`, it excludes rows whose key is
+    /// Builds the query for the ids and lock keys of the rows that a claim may try to lock. With
+    /// `probe`, the query tests each row's advisory lock, and excludes the rows whose key is
     /// locked.
     ///
-    /// On PostgreSQL the probe takes a shared lock for the duration of the statement. It is applied
+    /// On PostgreSQL the test takes a shared lock for the duration of the statement. It is applied
     /// outside the ordered subquery, which `OFFSET 0` keeps from being flattened, so it runs only
-    /// until the limit is reached. The shared lock can briefly make another claimer's lock attempt
-    /// fail; that claimer retries later.
+    /// until the limit is reached. The shared lock can briefly make another worker's lock attempt
+    /// fail; that worker retries later.
     pub(super) fn candidates(&self, parts: &[KeyPart], probe: bool) -> Statement {
         let mut w = self.writer();
         match (self.dialect, probe) {
@@ -168,8 +170,9 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Builds the statements that claim a row. They recheck it, because it may have been settled
-    /// between the selection and the lock.
+    /// Builds the statements that increment a row's attempt counter and read the row, once its
+    /// advisory lock is held. They check again that the row is claimable, because another worker
+    /// may have finished it between the selection and the lock.
     pub(super) fn take(&self) -> TakeStatements {
         let Some(attempt) = &self.table.attempt else {
             // With no attempt to increment, a read is enough because the lock is held.

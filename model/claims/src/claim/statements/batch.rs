@@ -32,12 +32,14 @@ pub(in crate::claim) fn ack_batch(
 }
 
 impl SqlBuilder<'_> {
-    /// Writes the acknowledgment of leased rows. Two batches can contain the same rows, after a
-    /// lease has expired or a batch is sent again, so every batch locks its rows in id order.
+    /// Writes the statement that acknowledges a batch of leased rows. Two batches can contain the
+    /// same rows, after a lease has expired or a batch is sent again. To avoid a deadlock between
+    /// them, every batch locks its rows in id order.
     fn ack_leases(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
         let id = &self.table.id;
         match self.dialect {
-            // UPDATE and DELETE have no ORDER BY. The lock rechecks the token after a wait.
+            // UPDATE and DELETE have no ORDER BY, so a SELECT locks the rows first. If it has to
+            // wait for a row, FOR UPDATE evaluates the token condition again on the new version.
             Dialect::Postgres => {
                 w.raw("WITH held AS (SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
@@ -46,7 +48,8 @@ impl SqlBuilder<'_> {
                 self.finish_rows(w);
                 w.raw(" WHERE ").ident(id).raw(" IN (SELECT ").ident(id);
                 w.raw(" FROM held) RETURNING ").ident(id);
-                // The order of RETURNING depends on the plan, which a replay must not.
+                // Sort the ids. The order of RETURNING depends on the query plan, and a replay of a
+                // simulated run on a real server must return the same result.
                 w.raw(") SELECT ").ident(id);
                 w.raw(" FROM done ORDER BY ").ident(id);
             }
@@ -71,11 +74,13 @@ impl SqlBuilder<'_> {
         w.raw(")");
     }
 
-    /// Writes a `WHERE` clause that matches each listed row while its own lease is held.
+    /// Writes a `WHERE` clause that matches each row of a batch only if the row still has the lease
+    /// token with which this worker claimed it.
     ///
-    /// The tokens are compared in a `CASE`. Unlike a chain of `OR`, it does not nest, and it leaves
-    /// the id as the only column for which the planner can choose an index. InnoDB locks rows in
-    /// the order of that index.
+    /// The tokens are compared in a `CASE`. Unlike a chain of `OR`, it does not make the expression
+    /// deeply nested, and it leaves the id as the only column for which the planner can choose an
+    /// index. That matters because InnoDB locks rows in the order of the chosen index, and all
+    /// batches must lock in id order.
     fn where_all_held(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
         self.where_listed(w, rows);
         if mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
@@ -93,7 +98,8 @@ impl SqlBuilder<'_> {
             w.raw(")");
             return;
         }
-        // A released row keeps the last holder's fencing token until it is claimed again.
+        // A released row keeps the last holder's fencing token until it is claimed again, so also
+        // require that the row is leased.
         w.raw(" AND CASE WHEN ").ident(locked_until);
         w.raw(" IS NULL THEN FALSE");
         for row in 0..rows {

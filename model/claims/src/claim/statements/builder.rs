@@ -62,7 +62,8 @@ impl<'t> SqlBuilder<'t> {
         SqlWriter::new(self.dialect)
     }
 
-    /// Returns the text that follows the placeholder of an id. A UUID is sent as text.
+    /// Returns the cast to append to the placeholder of an id, if it needs one. A UUID is sent as
+    /// text, which PostgreSQL must cast to `uuid`.
     pub(super) fn id_cast(&self) -> &'static str {
         if self.table.has_uuid_id && self.dialect == Dialect::Postgres {
             "::uuid"
@@ -171,8 +172,9 @@ impl<'t> SqlBuilder<'t> {
         attempt.into_iter().chain(fence).collect()
     }
 
-    /// Writes the column list of a claimed row, subtracting the claim's increment from each
-    /// counter.
+    /// Writes the column list of a claimed row, for a statement that sees the row after the claim's
+    /// update. It subtracts 1 from the attempt and fencing counters, to return their values from
+    /// before the claim.
     pub(super) fn columns_before_claim(&self, w: &mut SqlWriter, alias: &str) {
         let counted = self.counter_columns();
         w.list(", ", self.columns(), |w, column| {
@@ -183,8 +185,9 @@ impl<'t> SqlBuilder<'t> {
         });
     }
 
-    /// Writes the predicates for "in the group and unfinished". The first is prefixed with
-    /// `keyword`. Returns the prefix for the next predicate.
+    /// Writes the predicates that a row belongs to this queue's group and has not been processed,
+    /// as far as the table has those columns. The first is prefixed with `keyword`, such as
+    /// `WHERE`. Returns the prefix for the next predicate.
     pub(super) fn unfinished(&self, w: &mut SqlWriter, mut keyword: &'static str) -> &'static str {
         if let Some(group) = &self.table.group {
             w.raw(keyword).ident(group).raw(" = ").arg(Arg::Group);
@@ -197,8 +200,9 @@ impl<'t> SqlBuilder<'t> {
         keyword
     }
 
-    /// Writes the predicates for "claimable". The first is prefixed with `keyword`. Returns the
-    /// prefix for the next predicate.
+    /// Writes the predicates that a row can be claimed: it belongs to this queue's group, is
+    /// unprocessed, is due, and has no unexpired lease. The first is prefixed with `keyword`, such
+    /// as `WHERE`. Returns the prefix for the next predicate.
     pub(super) fn claimable(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
         let table = self.table;
         let mut keyword = self.unfinished(w, keyword);
@@ -228,7 +232,8 @@ impl<'t> SqlBuilder<'t> {
         w.raw(")");
     }
 
-    /// Writes the `ORDER BY` clause for claim order, qualifying columns with `alias`.
+    /// Writes the `ORDER BY` clause for the order in which rows are claimed (priority, due time,
+    /// id), qualifying columns with `alias`.
     pub(super) fn order_by(&self, w: &mut SqlWriter, alias: &str) {
         w.raw(" ORDER BY ");
         w.list(", ", self.table.order_columns(), |w, column| {
@@ -236,7 +241,9 @@ impl<'t> SqlBuilder<'t> {
         });
     }
 
-    /// Writes a `WHERE` clause that matches the claimed row while the claim is held.
+    /// Writes a `WHERE` clause that matches the claimed row by its id. With the lease strategy, the
+    /// row must also still have this claim's token, unless `by_id_only` is set to inject a
+    /// deliberate bug.
     pub(super) fn where_held(&self, w: &mut SqlWriter, by_id_only: bool) {
         w.raw(" WHERE ")
             .ident(&self.table.id)
@@ -252,7 +259,8 @@ impl<'t> SqlBuilder<'t> {
         match self.fence {
             Some(fence) => {
                 w.raw(" AND ").ident(fence).raw(" = ").arg(Arg::Fence);
-                // A released row keeps the last holder's fencing token until it is claimed again.
+                // A released row keeps the last holder's fencing token until it is claimed again,
+                // so also require that the row is leased.
                 w.raw(" AND ").ident(locked_until).raw(" IS NOT NULL");
             }
             None => {

@@ -11,8 +11,8 @@ use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
 use crate::claim::table::DeclarationError;
 
 impl SqlBuilder<'_> {
-    /// Writes a `SELECT` of the first claimable rows in claim order, optionally locking them. In a
-    /// FIFO queue it selects only the head.
+    /// Writes a `SELECT` of the first claimable rows by priority, due time and id, optionally
+    /// locking them. In a FIFO queue it can select only the first unfinished row.
     fn select_claimable(&self, w: &mut SqlWriter, columns: &[&Arc<str>], lock: bool) {
         w.raw("SELECT ").list(", ", columns, |w, column| {
             w.ident(column);
@@ -108,7 +108,8 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Writes an `UPDATE` that sets a new lease and increments the counters.
+    /// Writes an `UPDATE`, without its `WHERE` clause, that sets a new lease expiry and increments
+    /// the attempt and fencing counters.
     fn stamp(&self, w: &mut SqlWriter, locked_until: &str) {
         w.raw("UPDATE ");
         self.table_name(w);
@@ -120,8 +121,10 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Builds a single `UPDATE` that selects its rows in a subquery. This is correct on SQLite and
-    /// a bug on PostgreSQL.
+    /// Builds a claim that is a single `UPDATE`, which selects its rows in a subquery. This is
+    /// correct on SQLite, which has one writer at a time. On PostgreSQL it is used only to inject
+    /// deliberate bugs, because it can claim more rows than the limit, or a row that another worker
+    /// has just claimed.
     fn claim_by_subquery(&self, locked_until: &str, operator: &str, lock: bool) -> Statement {
         let id = &self.table.id;
         let mut w = self.writer();
@@ -146,8 +149,9 @@ impl SqlBuilder<'_> {
         self.table_name(&mut w);
         w.raw(" SET ").ident(locked_until).raw(" = ");
         if self.fence.is_some() {
-            // A clock that jumped backward must not shorten the lease. When the expiry is the
-            // token, the client must know the new value, so the server cannot compute it.
+            // Keep the later expiry, so that a clock that jumped backward does not shorten the
+            // lease. This needs a fencing token. Without one, the expiry identifies the claim, so
+            // the client must know exactly which value was written.
             w.raw(match self.dialect {
                 Dialect::Sqlite => "max(",
                 _ => "greatest(",
@@ -168,8 +172,8 @@ impl SqlBuilder<'_> {
     /// Builds a statement that returns the row if its lease is held, and locks it until the
     /// transaction ends.
     ///
-    /// This is a `SELECT` because a no-op `UPDATE` affects 0 rows for a MySQL client that counts
-    /// changed rows.
+    /// Except on SQLite, this is a `SELECT .. FOR UPDATE`. A no-op `UPDATE` would affect 0 rows for
+    /// a MySQL client that counts changed rows, which would look like a lost lease.
     pub(super) fn verify(&self, locked_until: &str) -> Statement {
         let mut w = self.writer();
         if self.dialect == Dialect::Sqlite {

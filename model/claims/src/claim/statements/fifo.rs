@@ -1,5 +1,5 @@
-//! SQL for FIFO queues, in which only the first unfinished row is claimed, and only while no other
-//! row is in flight.
+//! SQL for FIFO queues, in which only the first unfinished row (the *head*) is claimed, and only
+//! while no worker is processing another row of the queue.
 
 use rowlock_model::Dialect;
 
@@ -8,10 +8,11 @@ use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{ClaimStrategy, DeclarationError};
 
-/// The mutual exclusion that claimers of a FIFO queue use while they look for its head.
+/// How the workers of a FIFO queue exclude each other when they claim its first row.
 ///
-/// Without a guard, a row inserted ahead of an in-flight head would become the next claimer's head.
-/// SQLite needs no guard, because a claim is one statement and there is one writer at a time.
+/// Without this guard, a row inserted ahead of the one that is being processed would be claimed by
+/// a second worker, and two jobs of the queue would run at once. SQLite needs no guard, because a
+/// claim is one statement and there is one writer at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FifoGuard {
@@ -20,14 +21,16 @@ pub enum FifoGuard {
     #[default]
     Lock,
     /// MySQL and MariaDB only: counts the unfinished rows twice in one statement, the second time
-    /// skipping locked rows, and treats the queue as free if the counts are equal. This needs no
-    /// extra lock but is unsafe: a row committed between the two counts masks an in-flight row. It
-    /// exists to demonstrate that race, and only with the `mutations` feature.
+    /// skipping locked rows. Equal counts are taken to mean that no worker is processing a row.
+    /// This needs no extra lock but is unsafe: a row that is committed between the two counts makes
+    /// up for a skipped one. It exists to demonstrate that race, and only with the `mutations`
+    /// feature.
     #[cfg(any(test, feature = "mutations"))]
     Counts,
 }
 
-/// The statements of a FIFO guard, which run on the claim's connection.
+/// The statements for the guard of a FIFO queue, the lock that lets only one worker at a time claim
+/// from it. They run on the claim's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::claim) struct GuardStatements {
     /// Acquires the guard and returns true on success. Runs after the transaction has begun.
@@ -41,9 +44,12 @@ impl SqlBuilder<'_> {
         self.options.fifo.is_some()
     }
 
-    /// Writes the predicate that the row is the head of its queue and, with the lease strategy,
-    /// that the queue has no unexpired lease. Neither subquery locks rows. Only the head is locked,
-    /// so an in-flight head yields an empty claim.
+    /// For a FIFO queue, writes the predicate that the row is the head, the first unfinished row of
+    /// its queue. With the lease strategy, it also requires that no row of the queue has an
+    /// unexpired lease. Returns the prefix for the next predicate.
+    ///
+    /// Neither subquery locks or skips rows. If another worker has locked the head, the claim
+    /// therefore returns nothing instead of moving on to the second row.
     pub(super) fn head(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
         if !self.is_fifo() {
             return keyword;
@@ -68,7 +74,8 @@ impl SqlBuilder<'_> {
         " AND "
     }
 
-    /// Builds the guard statements, if the queue is FIFO and needs a guard.
+    /// Builds the statements that take and release the lock of a FIFO queue, which lets only one
+    /// worker at a time claim from it. Returns `None` if the queue is not FIFO or needs no lock.
     pub(super) fn guard(&self) -> Result<Option<GuardStatements>, DeclarationError> {
         let Some(guard) = self.options.fifo else {
             return Ok(None);
@@ -80,7 +87,8 @@ impl SqlBuilder<'_> {
             return Ok(None);
         }
         match (self.dialect, guard) {
-            // Services that spell the same table differently would lock different keys.
+            // The lock key contains the table name. Without the schema, services that call the
+            // table `job` and `public.job` would lock different keys.
             (Dialect::Postgres, FifoGuard::Lock)
                 if self.table.schema.is_none()
                     && !mutated!(self.options.mutation, Mutation::FifoKeyAsDescribed) =>

@@ -1,8 +1,8 @@
 //! SQL generation for the claim strategies. Statements are generated once per table.
 //!
-//! A row is *claimable* if it is in the claimer's group, unfinished, due, and (with the lease
-//! strategy) not leased. *Claim order* is by priority, then due time, then id. Each criterion
-//! applies only if the table has the column.
+//! A row is *claimable* if it is in the queue's group, unfinished, due, and has no unexpired lease.
+//! *Claim order* is by priority, then due time, then id. Each criterion applies only if the table
+//! has the column.
 
 mod advisory;
 mod batch;
@@ -30,8 +30,8 @@ pub(super) use fifo::GuardStatements;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SqlOptions {
     pub(super) strategy: ClaimStrategy,
-    /// Lease strategy: the token that a settlement must match. The other strategies prove ownership
-    /// by holding a lock.
+    /// Lease strategy: how a statement checks that the worker still holds a row's lease. The other
+    /// strategies need no such check, because the worker holds a lock.
     pub(super) token: TokenRule,
     pub(super) clock: Clock,
     pub(super) fifo: Option<FifoGuard>,
@@ -50,9 +50,10 @@ impl SqlOptions {
     }
 }
 
-/// The statements for each kind of settlement. Each list runs in one transaction, and its last
-/// statement affects the row only if the claim is still held. An empty list means there is nothing
-/// to write; `None` means the table does not support that settlement.
+/// The statements that store each kind of outcome of a job: done, retry, delayed retry and dead
+/// letter. Each list runs in one transaction, and its last statement affects the row only if the
+/// claim is still held. An empty list means there is nothing to write; `None` means the table does
+/// not support that outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SettlementStatements {
     done: Vec<Statement>,
@@ -123,11 +124,13 @@ pub(super) enum LeaseClaim {
 /// The statements of the advisory strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AdvisoryStatements {
-    /// Selects the id and key (`row_id`, `row_key`) of claimable rows, in claim order.
+    /// Selects the id and lock key (`row_id`, `row_key`) of claimable rows, ordered by priority,
+    /// due time and id.
     pub(super) candidates: Statement,
     /// Whether `candidates` excludes rows whose key is locked.
     pub(super) probes: bool,
-    /// Tries to lock a key without blocking. `None` if keys are locked in the process.
+    /// Tries to lock a key without blocking. `None` on SQLite, where keys are locked in the memory
+    /// of the process instead.
     pub(super) lock: Option<Statement>,
     /// Unlocks a key, and returns true if it was held.
     pub(super) unlock: Option<Statement>,

@@ -1,5 +1,5 @@
-//! SQL for settling a row, either checked by token (lease strategy) or under a lock (the other
-//! strategies).
+//! SQL for storing a job's outcome (settling it), such as an acknowledgment or a retry. With the
+//! lease strategy, each statement checks the lease's token. The other strategies hold a lock.
 
 use std::sync::Arc;
 
@@ -22,13 +22,14 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Returns whether a settlement ends a lease.
+    /// Returns whether the queue uses the lease strategy, in which storing a job's outcome must
+    /// also clear its lease.
     pub(super) fn is_lease(&self) -> bool {
         self.options.strategy == ClaimStrategy::Lease
     }
 
-    /// Returns the attempt column if the settlement increments it, as in the row-lock strategy. In
-    /// the other strategies the claim increments it.
+    /// Returns the attempt column if a retry must increment it, which is the case with the row-lock
+    /// strategy. With the other strategies, the claim has already incremented it.
     fn settlement_counter(&self) -> Option<&Arc<str>> {
         let attempt = self.table.attempt.as_ref();
         attempt.filter(|_| self.options.strategy == ClaimStrategy::RowLock)
@@ -41,7 +42,9 @@ impl SqlBuilder<'_> {
         );
     }
 
-    /// Builds `UPDATE .. SET first`, which also clears the lease or increments the attempt.
+    /// Builds an `UPDATE` that stores an outcome in the claimed row. `first` writes the first
+    /// assignment, if any. With the lease strategy, the statement also clears the lease. With the
+    /// row-lock strategy, it increments the attempt column if `count` is set.
     fn settle_update(&self, first: Option<&dyn Fn(&mut SqlWriter)>, count: bool) -> Statement {
         let mut w = self.writer();
         w.raw("UPDATE ");

@@ -1,4 +1,4 @@
-//! Call-by-call tests of the advisory strategy.
+//! Tests of the statements that the advisory strategy sends to a fake server.
 
 use super::*;
 use crate::fake::Call;

@@ -1,12 +1,13 @@
-//! Call-by-call tests of batch acknowledgment.
+//! Tests of the statements that a batch acknowledgment sends to a fake server.
 
 use super::*;
 use crate::fake::Call;
 
 type Response = Result<QueryResult, DbError>;
 
-/// Claims jobs with these ids and acknowledges them as a batch. `responses` answers each `DELETE`
-/// in turn. Returns each job's result and the statements sent after the claim.
+/// Claims jobs with these ids and acknowledges them as a batch. The fake server answers the
+/// `DELETE` statements with `responses`, in order. Returns each job's result and the statements
+/// sent after the claim.
 fn ack(
     dialect: Dialect,
     ids: &[i64],

@@ -1,9 +1,11 @@
-//! Call-by-call tests of FIFO queues and of dialects other than PostgreSQL.
+//! Tests of the statements that FIFO queues, and queues on databases other than PostgreSQL, send to
+//! a fake server.
 
 use super::*;
 use crate::fake::Call;
 
-/// Returns a fake server with a one-row queue. `free` is the result of acquiring the guard.
+/// Returns a fake server with a one-row queue. `free` is whether an attempt to take the FIFO
+/// queue's lock succeeds. A call for which `fail` returns true gets a lock timeout.
 fn server(free: bool, mut fail: impl FnMut(&Call) -> bool + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         if fail(call) {

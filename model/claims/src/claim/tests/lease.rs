@@ -1,4 +1,4 @@
-//! Call-by-call tests of the lease strategy.
+//! Tests of the statements that the lease strategy sends to a fake server.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -226,7 +226,8 @@ fn every_failure_at_every_call() {
 
 #[test]
 fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
-    // Only a second attempt that affects the row reveals the outcome of the first.
+    // The first acknowledgment loses its connection. If the second affects the row, the first had
+    // no effect. Otherwise it remains unknown whether the first took effect.
     for (second, expected) in [
         (Ok(affected("DELETE", 1)), Ok(())),
         (Ok(affected("DELETE", 0)), Err(Recovery::MaybeRedelivered)),
@@ -277,7 +278,8 @@ fn heartbeat_renews_by_token_every_half_lease() {
     });
     let log = host.take_log();
     let sent: Vec<&str> = log[2..].iter().map(|line| args(line)).collect();
-    // Ticks are at :15.25 and :30.25. The arguments are the new expiry, the id and the held expiry.
+    // The renewals run at 12:00:15.25 and 12:00:30.25. Their arguments are the new expiry, the id
+    // and the previous expiry.
     assert_eq!(
         sent,
         [

@@ -21,7 +21,7 @@ const SECOND: i64 = 1_000_000;
 /// 2026-11-30 12:00:00.25 UTC.
 const NOW: i64 = 1_796_040_000 * SECOND + 250_000;
 
-/// Returns a table that uses all the general column roles.
+/// Returns a table with every kind of column that is not specific to one claim strategy.
 fn full_table() -> Table {
     Table::new("job", "id")
         .group("kind")

@@ -1,4 +1,4 @@
-//! Call-by-call tests of the row-lock strategy.
+//! Tests of the statements that the row-lock strategy sends to a fake server.
 
 use rowlock_model::Isolation;
 

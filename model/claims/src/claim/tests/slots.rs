@@ -1,4 +1,4 @@
-//! Single-threaded tests of the slot state machine.
+//! Single-threaded tests of the state machine that tracks each held lease (`Slots`).
 
 use std::future::Future;
 use std::pin::pin;

@@ -11,7 +11,7 @@ use super::*;
 use crate::fake::Call;
 use crate::sync::Lock;
 
-/// A handler that outlasts one heartbeat.
+/// A handler that takes 20 seconds, long enough for its job's lease to be renewed once.
 struct Slow(FakeHost);
 
 impl Handler for Slow {
@@ -21,8 +21,9 @@ impl Handler for Slow {
     }
 }
 
-/// Runs a worker that polls every minute, and requests shutdown after 150 seconds. `claims` answers
-/// the first claims. Returns the worker's result and the number of seconds that it ran.
+/// Runs a worker that polls every minute, and requests shutdown after 150 seconds. The fake server
+/// answers the first claim statements with `claims`, and later ones with no rows. Returns the
+/// worker's result and the number of seconds that it ran.
 fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, ClaimError>, i64) {
     fn require_send<T: Send>(future: T) -> T {
         future
@@ -99,7 +100,8 @@ fn traces_name_the_job_and_contain_no_row_values() {
         .with_target(false)
         .with_ansi(false)
         .without_time();
-    // While there is only one subscriber, tracing lets another test's thread disable a call site.
+    // Register a second subscriber. With only one, `tracing` lets another test's thread disable a
+    // call site for this test too.
     let _second = Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let subscriber = subscriber.with_writer(move || writer.clone()).finish();
     let (result, _) = tracing::subscriber::with_default(subscriber, || work(conflict_then_job()));

@@ -48,7 +48,8 @@ fn imposter() -> DbError {
     DbError::new(ErrorClass::Other, "55P03", "a pool has no connection")
 }
 
-/// Guarded work that checks ownership once. It can ignore a failed check, or fail itself.
+/// Work to run under a guard, which checks once that the lock is held. With `swallow` it ignores a
+/// failed check, and with `fail` it returns an error of its own.
 struct CheckOnce {
     host: FakeHost,
     swallow: bool,

@@ -4,14 +4,15 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 
-/// A fake destination, workspace and journal. Their calls share one log and one failure index with
-/// the session's calls.
+/// A fake destination, workspace and journal. Their calls are logged in `done` together with the
+/// database session's calls, and the call at index `fails_at` of that log fails.
 #[derive(Clone, Default)]
 struct FakeEnvironment {
     done: Arc<Mutex<Vec<String>>>,
     fails_at: Option<usize>,
-    /// This flag and the next two simulate a changed schema, a different published checksum, and a
-    /// write that is already reserved.
+    /// Whether the destination reports a schema other than the plan's. Similarly, `other_checksum`
+    /// makes the published plan's checksum differ, and `reserved` makes the journal report that the
+    /// run has already written.
     other_schema: bool,
     other_checksum: bool,
     reserved: bool,
