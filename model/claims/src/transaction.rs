@@ -123,7 +123,8 @@ impl<'s, S: Session> Transaction<'s, S> {
 /// MySQL or MariaDB. Code that runs inside a transaction must leave that to the code that began it.
 pub(crate) fn reject_transaction_control(sql: &str, dialect: Dialect) -> Result<(), DbError> {
     if controls_transaction(sql, dialect) {
-        let message = "only the owner of a transaction may end it; use a savepoint instead";
+        let message = "this statement would begin or end a transaction inside an open one; call \
+                       `commit` or `rollback` on the open transaction, or use a savepoint";
         return Err(DbError::new(ErrorClass::Invalid, "25000", message));
     }
     if matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
@@ -163,7 +164,8 @@ fn commits_implicitly(statement: &str, dialect: Dialect) -> bool {
 }
 
 fn aborted() -> DbError {
-    let message = "an earlier statement of the transaction failed or was canceled";
+    let message = "an earlier statement of the transaction failed or was canceled; roll back the \
+                   transaction, or roll back to a savepoint";
     DbError::new(ErrorClass::TransactionAborted, "25P02", message)
 }
 

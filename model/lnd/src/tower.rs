@@ -92,10 +92,10 @@ pub enum TowerError {
     LastAppliedReversion,
     /// The watchtower session has been marked as deletable because its channels are closed, so it
     /// accepts no more updates.
-    #[error("the session can be deleted")]
+    #[error("the session is marked for deletion and accepts no more updates")]
     SessionClosable,
     /// The acknowledgment is for an update that is not stored as pending in `tower_committed`.
-    #[error("no such committed update")]
+    #[error("the acknowledged update is not among the session's pending updates")]
     NoCommittedUpdate,
 }
 

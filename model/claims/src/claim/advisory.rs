@@ -245,7 +245,10 @@ impl<H: Host> Advisory<H> {
                     Ok(None) => break,
                     Err(error) if deliveries.is_empty() => return Err(error),
                     Err(error) => {
-                        tracing::warn!(error = %trace::Redacted(&error), "claim ended early");
+                        tracing::warn!(
+                            error = %trace::Redacted(&error),
+                            "claimed fewer jobs than requested"
+                        );
                         break;
                     }
                 },
@@ -305,7 +308,10 @@ impl<H: Host> Advisory<H> {
             match (row.first(), key) {
                 (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),
                 _ => Err(ClaimError::InvalidData(
-                    "a candidate row has no id or key".into(),
+                    "the query for claimable jobs returned a row without an id, or with an \
+                     advisory lock key that is not text; check the columns in \
+                     `Table::advisory_lock`"
+                        .into(),
                 )),
             }
         };

@@ -35,20 +35,32 @@ pub enum ClaimError {
     /// This worker no longer holds the job's lease, because another worker has taken the job over
     /// or the lease was released. The handler's work may be repeated. Do not try to acknowledge or
     /// retry the job again. This is also the error for settling a leased job a second time.
-    #[error("the lease was lost")]
+    #[error(
+        "this worker no longer holds the job's lease, so another worker may process the job; stop \
+         working on it"
+    )]
     LeaseLost,
     /// Row-lock and advisory strategies: the statement that stores the job's outcome found no row.
     /// Either the lock was not held, or another session deleted the row without taking the lock. A
     /// row-lock batch also returns this for an index that is out of range or already settled.
-    #[error("the claimed row no longer exists")]
+    #[error(
+        "cannot store the job's outcome, because its row no longer exists, or because the job is \
+         already finished or is not in the batch"
+    )]
     RowGone,
     /// An earlier statement of the job's transaction had failed, so the transaction was rolled back
     /// instead of committed. Nothing was stored, and the jobs will be delivered again.
-    #[error("the transaction had failed and was rolled back")]
+    #[error(
+        "the transaction was rolled back because one of its statements had failed; its jobs will \
+         be delivered again"
+    )]
     RolledBack,
     /// The connection was lost with a statement in flight, so the operation may or may not have
     /// taken effect. If it did not, the rows will be redelivered; none is lost.
-    #[error("the connection was lost and the outcome is unknown: {error}")]
+    #[error(
+        "the connection was lost, so the operation may or may not have taken effect; any \
+         unfinished jobs will be delivered again: {error}"
+    )]
     Ambiguous {
         /// The operation that was in progress.
         phase: Phase,
@@ -71,14 +83,14 @@ pub enum ClaimError {
     },
     /// The queue is closed. With the advisory strategy, this is also the error for settling a job a
     /// second time.
-    #[error("the queue is closed")]
+    #[error("the queue is closed, or this job has already been acknowledged or released")]
     Closed,
     /// The table declaration is invalid or does not support the requested operation.
     #[error(transparent)]
     Declaration(#[from] DeclarationError),
     /// The database returned data that the queue cannot use, typically because the table does not
     /// match its declaration. Holds a description of the problem.
-    #[error("the table does not match its declaration: {0}")]
+    #[error("the queue got an unexpected result from the database: {0}")]
     InvalidData(Arc<str>),
 }
 
@@ -141,7 +153,11 @@ impl ClaimError {
         match rows {
             0 => ClaimError::RowGone,
             rows => ClaimError::InvalidData(
-                format!("a settlement affected {rows} rows: the id column is not unique").into(),
+                format!(
+                    "storing the outcome of a job affected {rows} rows, more than expected; make \
+                     the id column unique"
+                )
+                .into(),
             ),
         }
     }

@@ -328,7 +328,10 @@ impl<H: Host> Lease<H> {
         if affected == 0 || affected == rows {
             return Ok(affected);
         }
-        let message = format!("the lease was written to only {affected} of {rows} locked rows");
+        let message = format!(
+            "writing the leases of {rows} locked rows affected {affected} rows; check that the id \
+             column is unique"
+        );
         Err(ClaimError::InvalidData(message.into()))
     }
 

@@ -112,12 +112,14 @@ fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, Declaratio
         // at READ COMMITTED.
         ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => reject(
             "the row-lock strategy cannot use READ UNCOMMITTED, which PostgreSQL does not \
-             implement",
+             implement; use `ClaimIsolation::ReadCommitted`",
         ),
         ClaimIsolation::ReadCommitted | ClaimIsolation::At(Isolation::ReadCommitted) => {
             Ok(Begin::new(dialect, Some(Isolation::ReadCommitted)))
         }
-        _ if options.fifo.is_some() => reject("a FIFO queue requires READ COMMITTED"),
+        _ if options.fifo.is_some() => {
+            reject("a FIFO queue requires READ COMMITTED; use `ClaimIsolation::ReadCommitted`")
+        }
         ClaimIsolation::At(level) => Ok(Begin::new(dialect, Some(level))),
         ClaimIsolation::DatabaseDefault => Ok(Begin::new(dialect, None)),
     }
@@ -173,7 +175,9 @@ impl<H: Host> RowLock<H> {
         let shared = &self.shared;
         if shared.options.undo_unless_acked && limit > 1 {
             return Err(ClaimError::Declaration(DeclarationError::Invalid(
-                "undo_unless_acked requires claiming one row at a time".into(),
+                "the option `undo_unless_acked` requires claiming one row at a time; use a limit \
+                 of 1"
+                    .into(),
             )));
         }
         let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;

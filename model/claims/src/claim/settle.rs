@@ -105,8 +105,11 @@ impl Job {
             return Ok(Vec::new());
         }
         let index = |name: &str| result.columns.iter().position(|c| &*c.name == name);
-        let missing =
-            |name: &str| ClaimError::InvalidData(format!("column `{name}` is missing").into());
+        let missing = |name: &str| {
+            ClaimError::InvalidData(
+                format!("column `{name}` is missing; check its name in the `Table`").into(),
+            )
+        };
         let id = index(&table.id).ok_or_else(|| missing(&table.id))?;
         let number = |row: &Row, column: Option<&Arc<str>>| {
             let Some(name) = column else { return Ok(None) };
@@ -114,7 +117,11 @@ impl Job {
             match value.ok_or_else(|| missing(name))?.as_int() {
                 Some(number) => Ok(Some(number)),
                 None => Err(ClaimError::InvalidData(
-                    format!("column `{name}` contains a non-integer value").into(),
+                    format!(
+                        "column `{name}` contains a non-integer value; it must be an integer and \
+                         NOT NULL"
+                    )
+                    .into(),
                 )),
             }
         };

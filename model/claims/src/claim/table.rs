@@ -122,7 +122,7 @@ pub enum DeclarationError {
         reason: &'static str,
     },
     /// The same column was declared for two purposes (roles), such as `priority` and `attempt`.
-    #[error("column `{column}` is declared as both {first} and {second}")]
+    #[error("column `{column}` is declared as both {first} and {second}; declare it only once")]
     DuplicateRole {
         /// The column name.
         column: Arc<str>,
@@ -132,7 +132,10 @@ pub enum DeclarationError {
         second: &'static str,
     },
     /// A strategy or option requires a column that the table does not declare.
-    #[error("{needs} requires a column with the role `{role}`")]
+    #[error(
+        "{needs} requires `{role}` in the table's declaration; set it with the `Table` method of \
+         that name"
+    )]
     Missing {
         /// The strategy or option that requires the column.
         needs: &'static str,
@@ -350,7 +353,9 @@ impl Table {
         if self.advisory_lock.is_some() {
             if self.locked_until.is_some() {
                 return Err(DeclarationError::Invalid(
-                    "a table cannot have both a lease column and an advisory key".into(),
+                    "a table cannot use both leases and advisory locks; call only one of \
+                     `Table::locked_until` and `Table::advisory_lock`"
+                        .into(),
                 ));
             }
             for part in self.key_parts()? {
@@ -376,10 +381,13 @@ impl Table {
             | (Dialect::MySql | Dialect::MariaDb, TimestampType::WithoutTimeZone) => return Ok(()),
             (Dialect::MySql | Dialect::MariaDb, _) => {
                 "has no timestamp type with a time zone that reads back unchanged in every \
-                 session; use DATETIME holding UTC (WithoutTimeZone), or Microseconds"
+                 session; use `TimestampType::WithoutTimeZone` with DATETIME columns that hold \
+                 UTC, or `TimestampType::Microseconds` with integer columns"
             }
             // Text timestamps of different precision do not compare chronologically.
-            (Dialect::Sqlite, _) => "has no timestamp type; use Microseconds",
+            (Dialect::Sqlite, _) => {
+                "has no timestamp type; use `TimestampType::Microseconds` with integer columns"
+            }
         };
         Err(DeclarationError::Invalid(
             format!("{dialect} {reason}").into(),
@@ -474,12 +482,13 @@ mod tests {
         let twice = Table::new("job", "id").priority("n").attempt("n");
         assert_eq!(
             twice.validate(Dialect::Postgres).unwrap_err().to_string(),
-            "column `n` is declared as both priority and attempt"
+            "column `n` is declared as both priority and attempt; declare it only once"
         );
         let dead = Table::new("job", "id").dead_letter_group("dead");
         assert_eq!(
             dead.validate(Dialect::Postgres).unwrap_err().to_string(),
-            "a dead-letter group requires a column with the role `group`"
+            "a dead-letter group requires `group` in the table's declaration; set it with the \
+             `Table` method of that name"
         );
     }
 }

@@ -19,19 +19,28 @@ pub enum GuardError {
     Deadline,
     /// The wait for the lock timed out, because another writer held the lock on the same
     /// configuration.
-    #[error("another writer holds the configuration")]
+    #[error(
+        "timed out waiting for the lock, which another writer of this configuration holds; try \
+         again later, or increase `GuardOptions::deadline`"
+    )]
     Contention(#[source] Cause),
     /// The lock could not be acquired for a reason other than a timeout, such as a connection
     /// error.
-    #[error("the write guard is not available")]
+    #[error("could not acquire the write guard's advisory lock")]
     Unavailable(#[source] Cause),
     /// The lock was lost, or the check that this session still holds it failed. The caller must
     /// stop writing.
-    #[error("the write guard is not held")]
+    #[error(
+        "the write guard's advisory lock was lost or could not be verified, so it is not safe to \
+         continue writing"
+    )]
     Ownership(#[source] Cause),
     /// The server did not confirm the release of the lock, or closing the connection failed. The
     /// lock may have been lost earlier, so another writer may have run at the same time.
-    #[error("the release of the write guard was not confirmed")]
+    #[error(
+        "the release of the write guard's advisory lock was not confirmed, so another writer may \
+         have run at the same time; check the data that was written"
+    )]
     Release(#[source] Cause),
 }
 

@@ -156,9 +156,10 @@ impl<S: Session> Guard<S> {
                     self.state = State::Held;
                     return Ok(());
                 }
-                Some((pid, _)) if !self.is_same_backend(pid) => {
-                    Cause::fixed("the session's backend process has changed")
-                }
+                Some((pid, _)) if !self.is_same_backend(pid) => Cause::fixed(
+                    "the connection now uses another PostgreSQL process than the one that took \
+                     the lock; connect directly, not through a transaction-mode pooler",
+                ),
                 Some(_) => Cause::fixed("the server does not show the lock as held"),
                 None => Cause::fixed("the server returned an unexpected result"),
             },
@@ -194,9 +195,10 @@ impl<S: Session> Guard<S> {
         let failure = match result {
             Ok(query_result) => match (query_result.first("unlocked"), query_result.first("pid")) {
                 (Some(Value::Bool(true)), Some(pid)) if *pid == self.pid => None,
-                (Some(Value::Bool(true)), Some(_)) => {
-                    Some(Cause::fixed("the session's backend process has changed"))
-                }
+                (Some(Value::Bool(true)), Some(_)) => Some(Cause::fixed(
+                    "the connection now uses another PostgreSQL process than the one that took \
+                     the lock; connect directly, not through a transaction-mode pooler",
+                )),
                 _ => Some(Cause::fixed("the lock was no longer held")),
             },
             Err(error) => Some(Cause::from_db_error(&error, &self.options.secrets)),
@@ -235,7 +237,10 @@ impl<S: Session> Guard<S> {
     fn not_held_cause(&self) -> Cause {
         Cause::fixed(match self.state {
             State::Released => "the guard was already released",
-            State::Held | State::Retired => "the guard was already retired",
+            State::Held | State::Retired => {
+                "the guard's connection was already closed, after a failure, a cancellation or a \
+                 call of `retire`"
+            }
         })
     }
 
@@ -338,7 +343,8 @@ async fn acquire_lock<H: Host, S: Session>(
         // Behind a transaction-mode pooler, the check may have run on another server connection
         // than the one that took the lock.
         _ => Err(GuardError::Unavailable(Cause::fixed(
-            "the server does not show the lock that was just acquired",
+            "the server does not show the lock that was just acquired; if the connection goes \
+             through a transaction-mode pooler, connect directly instead",
         ))),
     }
 }

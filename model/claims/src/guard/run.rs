@@ -136,27 +136,44 @@ pub enum RunPhase {
 pub enum RunError {
     /// The caller's [`Confirmation::binding`] does not name the configuration being written, or the
     /// workspace created a plan for another configuration.
-    #[error("the run is not bound to this configuration")]
+    #[error(
+        "the confirmation or the plan is not for this configuration; `Confirmation::binding` and \
+         `Plan::configuration` must both be its id"
+    )]
     Binding,
     /// The plan's checksum differs from that of the reviewed plan ([`apply`]), or from that of its
     /// published copy ([`sync`]).
-    #[error("the plan's checksum differs from the confirmed one")]
+    #[error(
+        "the plan differs from the one that was reviewed or published, so nothing was written; \
+         review or publish the current plan, and try again"
+    )]
     Checksum,
     /// [`sync`] was called without permission to write: [`Confirmation::write`] is false.
-    #[error("the write was not confirmed")]
+    #[error(
+        "writing a plan without a review was not permitted; set `Confirmation::write`, or review \
+         the plan and use `apply`"
+    )]
     Unconfirmed,
     /// The journal shows that this run has already written its plan or is writing it. A run may
     /// write only once.
-    #[error("the run has already written or is about to write")]
+    #[error(
+        "the journal shows that this run has already written its plan or is writing it; start a \
+         new run to write again"
+    )]
     Reserved,
     /// The destination's schema differs from the one that the plan was computed for.
-    #[error("the destination's schema does not match the plan")]
+    #[error(
+        "the destination's schema differs from the one that the plan was made for; create a new \
+         plan"
+    )]
     Schema,
     /// The write guard's lock could not be acquired, was lost, or its release was not confirmed.
     #[error(transparent)]
     Guard(#[from] GuardError),
     /// The destination, the workspace or the journal returned an error.
-    #[error("the run could not continue")]
+    #[error(
+        "the run stopped because of an error from the destination, the workspace or the journal"
+    )]
     Other(#[source] Cause),
 }
 

@@ -82,10 +82,16 @@ pub enum TransactionError<R> {
         last: DbError,
     },
     /// The connection was lost during the commit, which may or may not have taken effect.
-    #[error("the connection was lost during commit and the outcome is unknown: {0}")]
+    #[error(
+        "the connection was lost during the commit, so check whether the transaction was \
+         committed before you run it again: {0}"
+    )]
     Ambiguous(DbError),
     /// A statement failed, the body ignored its error, and the commit rolled back.
-    #[error("the transaction had failed and was rolled back: {0}")]
+    #[error(
+        "the transaction was rolled back, because one of its statements failed and the error was \
+         ignored: {0}"
+    )]
     RolledBack(DbError),
 }
 
@@ -404,7 +410,7 @@ async fn commit<S: Session, R>(
     match session.execute("COMMIT", &[]).await {
         Ok(result) if &*result.tag == "ROLLBACK" && !ignore_tag => {
             Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {
-                DbError::postgres("25P02", "COMMIT returned the command tag ROLLBACK")
+                DbError::postgres("25P02", "the server answered COMMIT with ROLLBACK")
             })))
         }
         Ok(_) => Ok(()),

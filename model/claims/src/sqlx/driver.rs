@@ -53,9 +53,11 @@ pub(super) fn convert_error<DB: Driver>(error: sqlx::Error) -> DbError {
     match error {
         sqlx::Error::Database(error) => DB::server_error(&*error),
         // Do not pass on sqlx's message, which may quote the URL with its password.
-        sqlx::Error::Configuration(_) => {
-            DbError::new(ErrorClass::Other, "08001", "invalid connection options")
-        }
+        sqlx::Error::Configuration(_) => DbError::new(
+            ErrorClass::Other,
+            "08001",
+            "invalid connection options; check the database URL and the TLS settings of the pool",
+        ),
         // The number of arguments is wrong. Do not report this as a lost connection, which callers
         // would retry in vain.
         sqlx::Error::Protocol(message) if message.contains("parameters were provided") => {

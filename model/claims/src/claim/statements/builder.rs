@@ -30,8 +30,8 @@ impl<'t> SqlBuilder<'t> {
         let is_lease = options.strategy == ClaimStrategy::Lease;
         if is_lease && options.token == TokenRule::Expiry && options.clock == Clock::Database {
             return Err(DeclarationError::Invalid(
-                "a lease on the database clock requires a fencing token, because the client \
-                 does not know its expiry"
+                "a lease on the database clock requires a fencing token, because the client does \
+                 not know its expiry; use `TokenRule::Fenced` or `Clock::Host`"
                     .into(),
             ));
         }

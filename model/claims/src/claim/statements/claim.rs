@@ -52,7 +52,9 @@ impl SqlBuilder<'_> {
                 self.claim_by_subquery(locked_until, operator, lock),
             )),
             (_, Some(_)) => Err(DeclarationError::Invalid(
-                "this mutation applies only to the single-statement claim on postgres".into(),
+                "the selected mutation (a deliberate bug) is only available on postgres; remove \
+                 it, or use postgres"
+                    .into(),
             )),
             // SQLite has one writer at a time, so nothing can change between the subquery and the
             // update.

@@ -94,8 +94,8 @@ impl SqlBuilder<'_> {
                     && !mutated!(self.options.mutation, Mutation::FifoKeyAsDescribed) =>
             {
                 reject(
-                    "a FIFO queue on postgres requires the table's schema, so that every \
-                     service locks the same key",
+                    "a FIFO queue on postgres requires the table's schema, so that every service \
+                     locks the same key; set it with `Table::schema`",
                 )
             }
             (Dialect::Postgres, FifoGuard::Lock) => Ok(Some(GuardStatements {
@@ -132,8 +132,8 @@ impl SqlBuilder<'_> {
     fn counts_guard(&self) -> Result<GuardStatements, DeclarationError> {
         if self.dialect == Dialect::Postgres {
             return Err(DeclarationError::Invalid(
-                "the counts guard is only available on mysql and mariadb; use the lock guard on \
-                 postgres"
+                "`FifoGuard::Counts` is only available on mysql and mariadb; use \
+                 `FifoGuard::Lock` on postgres"
                     .into(),
             ));
         }

@@ -79,7 +79,9 @@ impl SettlementStatements {
             Settlement::DeadLetter => match &self.dead_letter {
                 Some(statements) => Ok(statements),
                 None => Err(DeclarationError::Invalid(
-                    "the table has no dead-letter group or table".into(),
+                    "cannot dead-letter the job, because the table declares no destination for \
+                     it; set `Table::dead_letter_group` or `Table::dead_letter_table`"
+                        .into(),
                 )),
             },
         }
@@ -219,7 +221,7 @@ pub(super) fn fence_column(
         TokenRule::Fenced => match table.fence.as_ref().or(table.attempt.as_ref()) {
             Some(column) => Ok(Some(column)),
             None => Err(DeclarationError::Missing {
-                needs: "a fencing token (the safe rule, see `TokenRule`)",
+                needs: "a fencing token (`TokenRule::Fenced`, the default)",
                 role: "attempt or fence",
             }),
         },

@@ -112,7 +112,10 @@ fn a_fifo_queue_is_claimed_at_read_committed() {
         };
         let pool = Pool::new(host.clone(), 1);
         let error = RowLock::open(pool, Dialect::MySql, table(), options).unwrap_err();
-        assert_eq!(error.to_string(), "a FIFO queue requires READ COMMITTED");
+        assert_eq!(
+            error.to_string(),
+            "a FIFO queue requires READ COMMITTED; use `ClaimIsolation::ReadCommitted`"
+        );
     }
 }
 

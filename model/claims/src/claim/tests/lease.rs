@@ -432,8 +432,8 @@ fn result_contradicting_declaration_is_an_error() {
         let error = queue.claim(1).await.unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the table does not match its declaration: column `attempt` contains a \
-             non-integer value"
+            "the queue got an unexpected result from the database: column `attempt` contains a \
+             non-integer value; it must be an integer and NOT NULL"
         );
         assert_eq!(error.recovery(), Recovery::GiveUp);
     });

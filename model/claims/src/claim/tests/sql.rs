@@ -89,11 +89,13 @@ fn unsupported_operations_are_reported() {
     let is_rejected = |settlement| texts.settle.statements(settlement).unwrap_err().to_string();
     assert_eq!(
         is_rejected(Settlement::RetryAfter(Duration::ZERO)),
-        "a delayed retry requires a column with the role `retry_after`"
+        "a delayed retry requires `retry_after` in the table's declaration; set it with the \
+         `Table` method of that name"
     );
     assert_eq!(
         is_rejected(Settlement::DeadLetter),
-        "the table has no dead-letter group or table"
+        "cannot dead-letter the job, because the table declares no destination for it; set \
+         `Table::dead_letter_group` or `Table::dead_letter_table`"
     );
     let error = |table: &Table, options| {
         let texts = LeaseStatements::new(Dialect::Postgres, table, options);
@@ -101,7 +103,8 @@ fn unsupported_operations_are_reported() {
     };
     assert_eq!(
         error(&table, expiry()),
-        "the lease strategy requires a column with the role `locked_until`"
+        "the lease strategy requires `locked_until` in the table's declaration; set it with the \
+         `Table` method of that name"
     );
     let leased = table.locked_until("until");
     assert!(error(&leased, fenced()).starts_with("a fencing token"));
@@ -382,7 +385,7 @@ fn fifo_queue_locks_only_its_head_under_a_guard() {
         |dialect, table: &Table, fifo| new(dialect, table, fifo).unwrap_err().to_string();
     assert!(
         is_rejected(Dialect::Postgres, &table, FifoGuard::Counts)
-            .starts_with("the counts guard is only available on mysql and mariadb")
+            .starts_with("`FifoGuard::Counts` is only available on mysql and mariadb")
     );
     let unqualified = Table::new("job", "id");
     assert!(

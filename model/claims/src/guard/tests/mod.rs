@@ -118,10 +118,16 @@ fn every_failure_at_every_call() {
             let host = server(move |call| (call.number == number).then(|| Err(fails.clone())));
             let error = run(&host, &mut body(&host)).unwrap_err();
             let expected = match (number, failure.class) {
-                (2, ErrorClass::Contention) => "another writer holds the configuration",
-                (0..=3, _) => "the write guard is not available",
+                (2, ErrorClass::Contention) => {
+                    "timed out waiting for the lock, which another writer of this configuration \
+                     holds; try again later, or increase `GuardOptions::deadline`"
+                }
+                (0..=3, _) => "could not acquire the write guard's advisory lock",
                 (4, _) => "the guarded work failed",
-                _ => "the release of the write guard was not confirmed",
+                _ => {
+                    "the release of the write guard's advisory lock was not confirmed, so another \
+                     writer may have run at the same time; check the data that was written"
+                }
             };
             assert_eq!(error.to_string(), expected, "call {number}");
             let kind = match number {
@@ -297,7 +303,7 @@ fn errors_have_fixed_texts_and_causes_without_secrets() {
     let error = host.run(Guard::acquire(&host, "a", options)).unwrap_err();
     assert_eq!(
         error_chain(&error),
-        "the write guard is not available: 53300: too many connections for ***: \
+        "could not acquire the write guard's advisory lock: 53300: too many connections for ***: \
          host=db password='***' token ***"
     );
 }
