@@ -101,7 +101,7 @@ impl Excerpt<'_> {
     }
 
     fn title(&self, options: &RenderOptions) -> Group<'static> {
-        let rule = self.site.rule.label();
+        let rule = self.site.rule.name();
         let start = width(&format!("{}[{rule}]: ", self.level));
         let lines = wrap(&self.message, options.width.saturating_sub(start), 0);
         let lines = Vec::from_iter(lines.iter().map(|line| paint(options.palette.strong, line)));

@@ -96,24 +96,16 @@ impl Rule {
             Rule::CheckThenRead => "check-then-read",
             Rule::SplitWrite => "split-write",
             Rule::Deadlock => "deadlock",
-            Rule::Outcome(kind) => kind.name(),
-        }
-    }
-
-    /// Returns the rule as a report prints it for people. This is its [name](Self::name), except
-    /// for the rule `error`, which would give the title `error[error]`. That rule has no source
-    /// line, so users never have to copy it into a comment.
-    pub fn label(self) -> &'static str {
-        match self {
+            // The name of this kind is `error`, which would give the title `error[error]`.
             Rule::Outcome(FindingKind::Error) => "unhandled-error",
-            _ => self.name(),
+            Rule::Outcome(kind) => kind.name(),
         }
     }
 }
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.label())
+        f.write_str(self.name())
     }
 }
 
@@ -378,13 +370,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_the_rule_of_an_unhandled_error_is_printed_under_another_name() {
-        let rule = Rule::Outcome(FindingKind::Error);
-        assert_eq!(rule.name(), "error");
-        assert_eq!(rule.to_string(), "unhandled-error");
-        for rule in Rule::WITH_LINE {
-            assert_eq!(rule.to_string(), rule.name());
-        }
+    fn the_rule_of_an_unhandled_error_is_not_named_like_its_level() {
+        assert_eq!(Rule::Outcome(FindingKind::Error).name(), "unhandled-error");
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     };
     let (label, tone) = match &case.finding {
         Some(finding) => {
-            let label = finding.rule.map_or(finding.level.name(), Rule::label);
+            let label = finding.rule.map_or(finding.level.name(), Rule::name);
             (label, findings::tone(finding.level))
         }
         None => (kind(run), tone),
