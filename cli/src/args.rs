@@ -14,13 +14,15 @@ pub(crate) struct Global {
     /// When to use color; `auto` respects NO_COLOR and CLICOLOR_FORCE
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub(crate) color: ColorMode,
-    /// Show a line per case, and all statements in full
+    /// Show all details: every result of a check, every finding of a scan, and complete SQL
+    /// statements
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
-    /// Hide the progress bar
+    /// Do not show progress
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
-    /// Let input files name hidden files and files outside their project
+    /// Allow an input, such as a scenario file, to refer to hidden files and to files outside its
+    /// project. Use this only for inputs that you trust
     #[arg(long, global = true)]
     pub(crate) allow_outside_files: bool,
 }
@@ -144,15 +146,17 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) filter: CaseFilter,
-    /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
-    /// optionally with a version, such as sim:postgres:16 (repeatable). Or explore on a real
-    /// server instead: postgres, mysql or mariadb, optionally with a version, or the URL of a
-    /// disposable database. For programs that open a SQLite file, use sqlite or sqlite:wal
+    /// Database to check on. sim:postgres, sim:mysql, sim:mariadb or sim:sqlite selects Rowlock's
+    /// simulator of that database (repeatable). postgres, mysql or mariadb starts a temporary real
+    /// server instead. You can add a version, as in sim:postgres:16. You can also give the URL of a
+    /// disposable database, whose contents are then destroyed; see `rowlock replay --help`. For
+    /// programs that open a SQLite file, use sqlite or sqlite:wal [default: sim:postgres for `run`,
+    /// and the simulators of the file's databases for `check`]
     #[arg(long, value_name = "DATABASE", help_heading = "Selection")]
     pub(crate) on: Vec<String>,
-    /// Whether a temporary real server assists the simulator, for example with SQL that it does not
-    /// support: `auto` uses one if it is installed, `always` fails if it is missing, and `never`
-    /// makes the result independent of what is installed
+    /// Whether to start a temporary real server where the simulator needs one, for example to run
+    /// SQL that the simulator does not support. `auto` uses a server if one is installed, `always`
+    /// fails if none is, and `never` makes the result independent of what is installed
     #[arg(
         long,
         value_name = "WHEN",
@@ -161,13 +165,15 @@ pub(crate) struct CheckOptions {
         help_heading = "Search"
     )]
     pub(crate) real_server: RealServer,
-    /// Rerun each counterexample on a real server: the built-in SQLite, a temporary server of the
-    /// case's database, or ROWLOCK_POSTGRES_URL if it is set
+    /// Repeat each counterexample, which is a run that shows a bug, on a real database to see
+    /// whether the bug occurs there too. This uses the built-in SQLite, a temporary server, or the
+    /// disposable database in ROWLOCK_POSTGRES_URL if that is set
     #[arg(long, help_heading = "Counterexamples")]
     #[serde(skip)]
     pub(crate) confirm: bool,
-    /// Whether to try the usual fixes for a violation, with one more search each: `auto` does so
-    /// unless the file expects the violation
+    /// Whether to try common fixes for a bug, such as adding FOR UPDATE, and report those that
+    /// work. Each attempt takes another search. `auto` tries them unless the scenario file expects
+    /// the bug
     #[arg(
         long,
         value_name = "WHEN",
@@ -179,7 +185,8 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) sandbox: SandboxOption,
-    /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
+    /// Optimizations with which the search skips runs that are equivalent to others. You rarely
+    /// need to change this. Give `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
     /// `dead-columns`, `scalarsets`, `time-abstraction`, `ended-processes`, `repeated-statements`
     /// and `relative-times`
@@ -190,8 +197,9 @@ pub(crate) struct CheckOptions {
         help_heading = "Search"
     )]
     pub(crate) reduce: String,
-    /// Seed for all random decisions. A range, such as 1-6, repeats a random search or the check of
-    /// a program with each of its seeds [default: 1]
+    /// Seed for all random decisions, including the random numbers that programs get. With a range,
+    /// such as 1-6, a random search or the check of a program is repeated with each seed [default:
+    /// 1]
     #[arg(
         long,
         value_name = "N[-M]",
@@ -199,37 +207,48 @@ pub(crate) struct CheckOptions {
         help_heading = "Random search"
     )]
     pub(crate) seed: Option<Seeds>,
-    /// For workers that never exit, run only the Nth series of 20 episodes. The report of a
-    /// violation names its series, so that you can repeat it quickly
+    /// Repeat only a part of a check of workers that never exit. Such a check consists of episodes,
+    /// each of which adds a few jobs and waits until they are done. Every 20 episodes form a
+    /// series, for which the workers are started anew. The report of a bug gives the number of its
+    /// series
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
     pub(crate) only_series: Option<u32>,
-    /// Run N random schedules instead of an exhaustive search
+    /// Try N random orders of the statements instead of all orders. Use this if a complete search
+    /// takes too long; it can miss bugs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
-    /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
-    /// (only when they block, which is faster but misses races)
+    /// When other sessions can run during a statement. With `row`, they can run partway through it,
+    /// for example between two rows that it locks. With `statement`, they can run only while it
+    /// waits for a lock, which is faster but misses some races [default: the file's `granularity`
+    /// key, or row]
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]
     pub(crate) granularity: Option<rowlock_pipeline::Granularity>,
-    /// Number of cases to explore in parallel; does not affect the output [default: the number of
-    /// cores, or 1 with external programs or --max-memory]
+    /// Number of cases to check in parallel. A case is one combination of variant, database and
+    /// isolation level. This does not affect the output [default: the number of cores, or 1 if
+    /// programs are run or --max-memory is given]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Search")]
     #[serde(skip)]
     pub(crate) jobs: Option<u16>,
-    /// Number of threads for one large search; with more than one, the counts of a passing search
-    /// can vary [default: the cores that no other case is using]
+    /// Number of threads for the search of one large case. With more than one, the statistics of a
+    /// search that passes can vary [default: the cores that no other case is using]
     #[arg(long, value_name = "N", env = "ROWLOCK_THREADS", value_parser = clap::value_parser!(u16).range(1..=1024), help_heading = "Search")]
     #[serde(skip)]
     pub(crate) threads: Option<u16>,
-    /// Built-in checks to add to every case, as a comma-separated list: `no-race`, `serializable`,
-    /// `no-leak`, `no-deadlock`, `can-finish`, `no-starvation`, a single anomaly such as `no-G1a`,
-    /// or the groups `anomalies` and `all`
+    /// Built-in checks to add, as a comma-separated list: `no-race` (the result is one that running
+    /// one after another also gives), `serializable`, `no-leak` (no process ends with an open
+    /// transaction or a session-level lock), `no-deadlock`, `can-finish` (the processes can always
+    /// still finish), `no-starvation`, a check for one isolation anomaly such as `no-G1a`,
+    /// `anomalies` for all of those, or `all`
     #[arg(long, value_name = "LIST", help_heading = "What to check")]
     pub(crate) guarantee: Option<String>,
-    /// Alternative query plans: `default` skips them, `warn` reports a violation that needs one as
-    /// a warning, and `all` as a violation [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
+    /// Whether to also check the other query plans that the server could choose, for example for
+    /// larger tables. `default` checks only the simulator's usual plans. `warn` checks the others
+    /// too, and gives a warning for a bug that needs one of them. `all` fails for such a bug
+    /// [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
     #[arg(long, value_name = "MODE", help_heading = "What to check")]
     pub(crate) plans: Option<rowlock_pipeline::PlanMode>,
-    /// Write each counterexample to a schedule file in this directory
+    /// Save each counterexample in this directory as a schedule file, which lists its statements in
+    /// order. `rowlock replay` runs such a file, and `rowlock show` prints it
     #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
     #[serde(skip)]
     pub(crate) write_schedules: Option<PathBuf>,
@@ -256,13 +275,17 @@ pub(crate) struct CheckOptions {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Findings")]
 pub(crate) struct Findings {
-    /// File of the accepted findings, which do not fail [default: rowlock-baseline.txt, if it exists]
+    /// The baseline: a file that lists the findings that you have accepted, which then no longer
+    /// fail [default: rowlock-baseline.txt, if it exists]
     #[arg(long, value_name = "FILE")]
     pub(crate) baseline: Option<PathBuf>,
-    /// Accept all findings, by adding them to the baseline
+    /// Accept all findings by adding them to the baseline, so that only new ones fail. A violation
+    /// of a condition that you have stated yourself cannot be accepted
     #[arg(long)]
     pub(crate) update_baseline: bool,
-    /// Findings that fail: `violated`, or `error`, which adds those for review [default: error]
+    /// Which findings make the command fail. With `violated`, only definite bugs do, such as work
+    /// that is done twice or lost. With `error`, so do the findings for review: results that differ
+    /// from running one after another, but may be harmless [default: error]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) fail_on: Option<FailOn>,
     /// Directory of the settings and of the default baseline, for the pytest fixture
@@ -273,10 +296,11 @@ pub(crate) struct Findings {
 /// Options that select the cases of a scenario.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CaseFilter {
-    /// Select only this isolation level, such as 'read committed' (repeatable)
+    /// Use only this isolation level, such as 'read committed' (repeatable)
     #[arg(long, value_name = "LEVEL", help_heading = "Selection")]
     pub(crate) isolation: Vec<String>,
-    /// Select only this variant; an empty name selects the top level of the file (repeatable)
+    /// Use only this variant of the scenario. A variant is a modified copy that the file defines,
+    /// typically the fix. An empty name selects the unmodified scenario (repeatable)
     #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pub(crate) variant: Vec<String>,
 }
@@ -284,21 +308,24 @@ pub(crate) struct CaseFilter {
 /// Resource limits for each exploration. Reaching one results in the verdict `incomplete`.
 #[derive(Clone, Debug, clap::Args, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[command(next_help_heading = "Limits per exploration")]
+#[command(next_help_heading = "Limits per search")]
 pub(crate) struct Limits {
-    /// Maximum number of distinct states
+    /// Maximum number of distinct states of the database and its clients that a search visits. A
+    /// search that reaches this or another limit has the verdict `incomplete`
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_STATES")]
     pub(crate) max_states: Option<u64>,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) resources: Resources,
-    /// Maximum number of events on one path
+    /// Maximum number of steps, such as statements, in one run
     #[arg(long, value_name = "N")]
     pub(crate) max_depth: Option<u32>,
-    /// Maximum time that one run of a program may sleep or hang
+    /// Maximum real time that a program may sleep or hang in one run. Time that it spends waiting
+    /// for the database does not count
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     pub(crate) program_timeout: String,
-    /// Maximum number of times in a row that a program may repeat the same requests and replies
+    /// Maximum number of times in a row that a program may send the same statements and get the
+    /// same replies. After that, Rowlock assumes that it would poll forever
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) program_repeats: u32,
 }
@@ -322,10 +349,10 @@ pub(crate) struct Report<F: ValueEnum + Clone + Send + Sync + 'static = Format> 
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) format: F,
-    /// Also report every step of each reported schedule
+    /// Also list every step of each run that is reported
     #[arg(long)]
     pub(crate) steps: bool,
-    /// Also write an HTML report that steps through each counterexample and pinned schedule
+    /// Also write an HTML report in which you can step through each run that is reported
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
@@ -333,9 +360,11 @@ pub(crate) struct Report<F: ValueEnum + Clone + Send + Sync + 'static = Format> 
 /// Options that select the server to run on.
 #[derive(Clone, clap::Args)]
 pub(crate) struct Target {
-    /// Where to run: sim or sim:DATABASE[:VERSION] (the simulator); postgres, mysql, mariadb (or a
-    /// version, such as postgres:18), sqlite or sqlite:wal (a temporary real server; postgres uses
-    /// ROWLOCK_POSTGRES_URL if it is set); or the URL of a disposable database
+    /// Where to run. sim, or a name such as sim:mysql or sim:postgres:16, selects Rowlock's
+    /// simulator. postgres, mysql or mariadb starts a temporary real server, optionally of a
+    /// version, as in postgres:18; postgres uses ROWLOCK_POSTGRES_URL instead if that is set.
+    /// sqlite or sqlite:wal uses a temporary SQLite file. You can also give the URL of a disposable
+    /// database, whose contents are then destroyed
     #[arg(
         long,
         value_name = "SERVER",
@@ -350,7 +379,8 @@ pub(crate) struct Target {
 /// The option that turns the sandbox off.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct SandboxOption {
-    /// Run SQL as the superuser of a temporary server, which can run programs and access files
+    /// Run SQL on a temporary server as a superuser, for example to install an extension. The SQL
+    /// can then run programs and access your files, so use this only if you trust it
     #[arg(long)]
     no_sandbox: bool,
 }

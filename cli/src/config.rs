@@ -263,8 +263,8 @@ pub(crate) fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
         };
         let on = if is_url { "URL" } else { on };
         return Err(Failure::Usage(format!(
-            "--on {on}: this cannot be explored; use --on {simulator}, or for a real server --on \
-             postgres, mysql, mariadb or a URL with one of these schemes"
+            "--on {on}: Rowlock cannot run on this database; use --on {simulator}, or for a real \
+             server --on postgres, mysql, mariadb or a URL with one of these schemes"
         )));
     };
     name.parse()

@@ -41,7 +41,7 @@ def test_an_option_that_needs_the_simulator_is_named(option, tmp_path):
     setup.write_text(SCHEMA)
     command = [find_binary(), "run", "--setup", setup, option, "1", "--on", "postgres", "true"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.stderr.startswith(f"error: {option} cannot be explored on a real database")
+    assert result.stderr.startswith(f"error: {option} is not supported on a real database")
 
 
 @pytest.mark.long

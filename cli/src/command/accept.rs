@@ -11,25 +11,30 @@ use crate::exit::Exit;
 use crate::output::Output;
 use crate::selection::Selection;
 
-/// Add the errors of the last scan to the baseline, so that they no longer fail
+/// Accept the errors of the last scan, so that they no longer fail
 ///
-/// Reads the report that the scan has saved in .rowlock/, and runs nothing. To record that a race is
-/// harmless, put the comment `rowlock: ignore[RULE] REASON` on its line instead.
+/// Adds the errors to the baseline, a file that lists the findings that do not fail a scan. Commit
+/// that file, and later scans fail only for new races. This command runs nothing: it reads the
+/// report that the last scan saved in .rowlock/.
+///
+/// If you have decided that a race is harmless, you can instead put the comment `rowlock:
+/// ignore[RULE] REASON` on its line. The report of each error shows that comment.
 #[derive(Debug, clap::Args)]
 #[command(
     override_usage = "rowlock accept [OPTIONS] [REPORT] [N]...",
     after_help = "\
 Examples:
-  rowlock accept
-  rowlock accept 2 5
-  rowlock accept report-from-ci.json"
+  rowlock accept                      all errors that failed the last scan
+  rowlock accept 2 5                  only errors 2 and 5 of the last scan
+  rowlock accept report-from-ci.json  the errors in a report that --format json wrote"
 )]
 pub(crate) struct Args {
-    /// Numbers of the errors to accept [default: all that fail], and a report that `--format json` has written
-    /// [default: that of the last scan]
+    /// Numbers of the errors to accept, as listed at the end of the scan [default: all that fail].
+    /// To use another scan than the last, also name the report that it wrote with `--format json`
     #[arg(value_name = "REPORT|N")]
     selection: Vec<PathBuf>,
-    /// File of the accepted findings [default: that of the settings, or rowlock-baseline.txt]
+    /// The baseline file to add them to [default: the setting `baseline` in pyproject.toml or
+    /// rowlock.toml, or rowlock-baseline.txt]
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
 }
@@ -38,7 +43,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let selection = Selection::new(&args.selection);
     if selection.has_note {
-        let message = "the note never fails a scan, so it need not be accepted";
+        let message = "`note` stands for the races in libraries, which never fail a scan, so it \
+            need not be accepted";
         return Err(Failure::Usage(message.to_owned()));
     }
     let (report, project) = selection.read()?;
@@ -73,8 +79,9 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
                 .file()
                 .map_or(String::new(), |file| format!(" in {file}"));
             output.line(&format!(
-                "This also accepts error {number}{place}, which matches the same entry. To accept \
-                 only one source line, use a `rowlock: ignore` comment instead."
+                "This also accepts error {number}{place}, which matches the same entry of the \
+                 baseline. To accept only one source line, use a `rowlock: ignore` comment \
+                 instead."
             ))?;
         }
     }

@@ -9,7 +9,11 @@ use rowlock_pipeline::run::{Failure, Scenario};
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// List the cases of scenarios and their expected verdicts
+/// List what scenario files check, and the results that they expect
+///
+/// Prints a line for each case, which is one combination of variant, database and isolation level.
+/// Below a case are its pinned schedules: fixed orders of steps, with an expected result for each
+/// step. Nothing is run.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Scenario files or directories

@@ -12,10 +12,11 @@ use crate::config;
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Report on a check that was divided with `check --shard`
+/// Combine the results of a check that was divided with `check --shard`
 ///
-/// Prints the same report and has the same exit code as the undivided check. The scenario files
-/// must be at the paths that the shards were given. If a shard is missing, repeated, damaged or
+/// Each part of such a check, called a shard, writes its results to a file. This command reads all
+/// those files, and has the same report and exit code as the undivided check. The scenario files
+/// must be at the same paths as when the shards ran. If a file is missing, given twice, damaged or
 /// from another check, there is no report and the exit code is 2.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -31,10 +32,12 @@ pub(crate) struct Args {
     /// you trust
     #[arg(long)]
     allow_programs: bool,
-    /// Rerun each counterexample on a real server, as `rowlock check --confirm` does
+    /// Repeat each counterexample, which is a run that shows a bug, on a real database, as `rowlock
+    /// check --confirm` does
     #[arg(long, help_heading = "Counterexamples")]
     confirm: bool,
-    /// Write each counterexample to a schedule file in this directory
+    /// Save each counterexample in this directory as a schedule file, which lists its statements in
+    /// order. `rowlock replay` runs such a file, and `rowlock show` prints it
     #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
     write_schedules: Option<PathBuf>,
     #[command(flatten)]
@@ -43,7 +46,7 @@ pub(crate) struct Args {
     report: args::Report<CheckFormat>,
     #[command(flatten)]
     findings: args::Findings,
-    /// Report how long the searches of each case took together
+    /// Report how long the searches took, added up over all shards
     #[arg(long, help_heading = "Report")]
     timings: bool,
 }

@@ -7,7 +7,7 @@ use super::replay::{self, Printer};
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Run schedules on the simulator and a real server, and show the first difference
+/// Run saved orders of statements on both the simulator and a real server, and compare them
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:

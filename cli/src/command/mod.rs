@@ -21,13 +21,19 @@ use clap::{Parser, Subcommand};
 
 use crate::args::Global;
 
-const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as expected\n  1  An unexpected violation, \
- another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
- or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
- the simulator does not\n     support a feature that was used\n  4  Environment error: a \
- server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock\n  6  For review: a run differs from running one after another, and is not in the baseline";
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  Passed: no new problem was found, and every result is the expected one
+  1  Failed: a bug was found, or a result is not the one that a scenario or schedule file expects
+  2  The command line or an input file is invalid
+  3  Inconclusive: for example, a limit was reached, the processes never conflicted, or the
+     simulator does not support a feature that was used
+  4  A server could not be started, reached or used, or a file could not be written
+  5  Internal error: this is a bug in Rowlock; please report it
+  6  For review: a result differs from running the requests or processes one after another, and
+     only you can tell whether that is a bug";
 
-/// A model checker for database code: finds race conditions and replays them on a real server
+/// Finds race conditions in database code by running it in different orders of its SQL statements
 #[derive(Debug, Parser)]
 #[command(name = "rowlock", version, after_help = EXIT_CODES)]
 pub(crate) struct Args {

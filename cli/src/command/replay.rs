@@ -15,13 +15,16 @@ use crate::exit::Exit;
 use crate::interrupt;
 use crate::output::Output;
 
-/// Rerun a counterexample or a pinned schedule, and check every step
+/// Run a saved order of SQL statements again, and compare each result with the saved one
 ///
-/// Each step must match the file: the same rows, the same error code, and blocking at the same
-/// points on the same sessions.
+/// Such an order is called a schedule. A schedule file has a run that showed a bug, as saved by
+/// `--write-schedules`. A scenario file can have pinned schedules, which are written by hand in its
+/// `[[pinned]]` tables. Each step must have the result that the file gives: the same rows, the same
+/// error code, or a wait for the same sessions.
 ///
-/// Replays drop tables and terminate sessions, so a live server must either be started by rowlock
-/// or have its database marked as disposable:
+/// A replay drops tables and terminates sessions. Rowlock therefore uses either a temporary server
+/// that it starts itself, or a database that you have marked as disposable. To mark a database, end
+/// its name with `_rowlock`, or give it this comment:
 ///
 /// COMMENT ON DATABASE mydb IS 'rowlock: disposable'
 #[derive(Debug, clap::Args)]
@@ -39,11 +42,12 @@ pub(crate) struct Args {
     target: args::Target,
     #[command(flatten)]
     filter: args::CaseFilter,
-    /// Run only pinned schedules with this name (repeatable)
+    /// Run only the pinned schedule with this name (repeatable)
     #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pinned: Vec<String>,
-    /// Maximum number of tries for each schedule. A replay needs several if the server may choose
-    /// another outcome, such as the victim of a deadlock, or if the order cannot be forced
+    /// Maximum number of times to run each schedule. Several runs are needed if Rowlock cannot make
+    /// a real server follow the saved order, for example if the server chooses which transaction of
+    /// a deadlock fails
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     tries: u32,
     #[command(flatten)]

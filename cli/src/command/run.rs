@@ -16,12 +16,15 @@ use crate::{args, config};
 
 /// Find race conditions in an unmodified program
 ///
-/// Several instances of the program connect to a simulated PostgreSQL, or to the database that
-/// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program may exit or poll
-/// forever. It is run many times, and so are its effects outside the database.
+/// Starts several instances of the program, and runs their SQL statements in different orders. They
+/// connect to a simulated PostgreSQL, or to the database that --on names, through DATABASE_URL or
+/// the PG* or MYSQL_* variables. The program may exit or poll forever. It is run many times, so its
+/// calls to any service that you allow are repeated too.
 ///
-/// Without --never or --at-end, every run is compared with those in which the instances run one after
-/// another. Work that is done twice or lost is a violation, and any other difference is for review.
+/// You can state what must never happen, with options such as --never and --at-end. If you do not,
+/// the result of every run is compared with the results of running the instances one after another.
+/// Work that is done twice or lost then has the verdict `violated`. Any other difference has the
+/// verdict `review`, because it may be harmless.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,8 +44,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SQL")]
     rows: Vec<String>,
     // clap prints a line break in place of an `n` in braces.
-    /// For workers that never exit, SQL that adds a job, with an n in curly braces for its number.
-    /// The workers then start once and handle many jobs
+    /// SQL that adds one job, for workers that never exit. Write the letter n in curly braces where
+    /// the number of the job belongs. Rowlock then keeps the workers running, and gives them many
+    /// jobs in random orders of statements
     #[arg(
         long,
         value_name = "SQL",
@@ -50,68 +54,87 @@ pub(crate) struct Args {
         help_heading = "Workers"
     )]
     enqueue: Option<String>,
-    /// Shell command that adds jobs, instead of --enqueue. It keeps running, and reads the number of each
-    /// job as a line of standard input. If it contains an n in curly braces, it runs once for each job
+    /// Shell command that adds jobs, instead of --enqueue. It must keep running, and add one job
+    /// for each line of its standard input, which is the number of that job. If the command
+    /// contains the letter n in curly braces, it instead runs once for each job, with the number in
+    /// that place
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
-    /// Number of random episodes, each with a few jobs and at most one fault [default: 200]
+    /// Length of a check of workers that never exit, in episodes. An episode adds a few jobs,
+    /// causes at most one fault, such as a long pause of a worker, and waits until the jobs are
+    /// done [default: 200]
     #[arg(long, value_name = "N", conflicts_with = "request", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workers")]
     episodes: Option<u32>,
-    /// Query that must never return a row (repeatable)
+    /// Query that finds bad data, and so must never return a row. It is run on the committed data
+    /// after every step (repeatable)
     #[arg(long, value_name = "SQL")]
     never: Vec<String>,
     /// Query that must return no row once all instances have ended (repeatable)
     #[arg(long, value_name = "SQL")]
     at_end: Vec<String>,
-    /// Event that must never be reported, with * for any word (repeatable)
+    /// Event that the program must never report, such as 'job * lost', where * stands for any word.
+    /// A program reports an event by writing a line to the file that ROWLOCK_EVENT_FILE names
+    /// (repeatable)
     #[arg(long, value_name = "PATTERN")]
     never_reports: Vec<String>,
-    /// Events of which none may be reported twice, such as 'job * handled' (repeatable)
+    /// Events that the program must not report twice. For example, 'job * handled' fails if the
+    /// line 'job 7 handled' is reported twice. See --never-reports for how to report events
+    /// (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_most_once: Vec<String>,
-    /// Event that must have been reported once all instances have ended, or for each enqueued job
-    /// if it has the placeholder of --enqueue (repeatable)
+    /// Event that the program must have reported by the time that all instances have ended. If the
+    /// pattern contains the letter n in curly braces, as in --enqueue, the event is required for
+    /// each job (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_least_once: Vec<String>,
-    /// Table or column that may differ from a run of the instances one after another (repeatable)
+    /// Table or column to leave out when a result is compared with that of running the instances
+    /// one after another, such as a log (repeatable)
     #[arg(long, value_name = "TABLE[.COLUMN]")]
     ignore: Vec<String>,
     /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
     /// or 1 for several requests]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     count: Option<u8>,
-    /// Connect the program through a transaction pooler like PgBouncer, which has N connections to
-    /// PostgreSQL
+    /// Put a simulated connection pooler, like PgBouncer in transaction mode, between the program
+    /// and PostgreSQL. All instances then share N server connections
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u8).range(0..=8))]
     pooler: u8,
     /// Maximum number of instances that crash in one run
     #[arg(long, value_name = "N", default_value_t = 0)]
     crashes: u8,
-    /// Maximum number of sessions that the server terminates in one run, while their instances keep
-    /// running
+    /// Maximum number of sessions that the server terminates in one run, as with
+    /// `pg_terminate_backend` or a failover. The program keeps running
     #[arg(long, value_name = "N", default_value_t = 0)]
     kills: u8,
-    /// Maximum number of connections that are dropped in one run
+    /// Maximum number of connections that break during a statement in one run
     #[arg(long, value_name = "N", default_value_t = 0)]
     drops: u8,
-    /// Maximum number of delays in one run: replies that overtake others, and pauses of an
-    /// instance [default: 1, and more while that is cheap; 0 on SQLite]
+    /// Maximum number of delays in one run. Delays find bugs with timeouts and expiring leases. A
+    /// delay is a pause of an instance, as in a long garbage collection; a reply so slow that the
+    /// instance's own timeout fires; or a reply that arrives before the reply to an earlier
+    /// statement of the same instance [default: 1, and more if the search stays short; 0 on SQLite]
     #[arg(long, value_name = "N")]
     delays: Option<u8>,
-    /// Longest pause of an instance
+    /// Longest time for which a delay may pause an instance. The time is simulated, so the check
+    /// does not wait for it
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     max_delay: String,
-    /// Service that the program may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
-    /// loopback address are explored
+    /// Service other than the database that the program may call, as HOST:PORT or a URL
+    /// (repeatable). Plain HTTP calls to localhost are tried in different orders, like SQL
+    /// statements. Rowlock cannot reorder other calls, such as those to Redis or over HTTPS, so
+    /// with them a check that finds no bug is `incomplete`
     #[arg(long, value_name = "ADDRESS")]
     allow_service: Vec<String>,
-    /// Service that the program may use, and that does not affect the result (repeatable)
+    /// Service that the program may call freely, because you trust that it does not affect the
+    /// result, such as a collector of logs. Its calls are not checked. Give HOST:PORT or a URL
+    /// (repeatable)
     #[arg(long, value_name = "ADDRESS")]
     ignore_service: Vec<String>,
-    /// Let the program connect to addresses other than Rowlock's
+    /// Let the program connect to any network address. By default, it can reach only its database
+    /// and the services that you name
     #[arg(long)]
     allow_network: bool,
-    /// Do not report an unsuccessful exit of the program as a violation
+    /// Allow the program to exit with a status other than 0. By default, that can fail the check
     #[arg(long)]
     may_fail: bool,
     /// HTTP request to send to the program, as 'METHOD PATH' or 'METHOD PATH BODY' (repeatable).
@@ -126,7 +149,8 @@ pub(crate) struct Args {
         help_heading = "Web applications"
     )]
     header: Vec<String>,
-    /// Send all requests to one server, instead of each to a replica of its own
+    /// Send all requests to one instance of the program. By default, each request goes to its own
+    /// instance, as behind a load balancer
     #[arg(long, requires = "request", help_heading = "Web applications")]
     single_server: bool,
     /// The program and its arguments, after all options of Rowlock
@@ -171,9 +195,10 @@ fn reject_simulator_options(args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     let message = if args.kills > 0 {
-        "--kills cannot be explored on a real database; it needs --on sim:postgres, sim:mysql or sim:mariadb"
+        "--kills is not supported on a real database; it needs --on sim:postgres, sim:mysql or \
+         sim:mariadb"
     } else if args.pooler > 0 {
-        "--pooler cannot be explored on a real database; it needs --on sim:postgres"
+        "--pooler is not supported on a real database; it needs --on sim:postgres"
     } else {
         return Ok(());
     };

@@ -25,13 +25,14 @@ use crate::{config, interrupt};
 
 /// Find race conditions from the requests that your tests send
 ///
-/// Starts the application on a temporary database, and records the HTTP requests that a command sends
-/// to it. Each request that writes is then sent twice at once, and together with the related requests
-/// of its test. The result must be one that the requests also give one after another.
+/// Starts the application on a temporary database, and records the HTTP requests that a command,
+/// such as your tests, sends to it. Each request that writes is then raced: it is sent at the same
+/// time as a copy of itself, or as a related request, in different orders of their SQL statements.
+/// The scan reports every result that the two requests cannot give one after another.
 ///
 /// For Django, Flask and FastAPI, `pytest --rowlock-scan` does this with the existing tests, and
-/// accepts the options below as --rowlock-NAME. Settings are also read from `[tool.rowlock.scan]` in
-/// pyproject.toml, or from `[scan]` in rowlock.toml.
+/// accepts the options below as --rowlock-NAME. Settings are also read from `[tool.rowlock.scan]`
+/// in pyproject.toml, or from `[scan]` in rowlock.toml.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("update_baseline", |arg| arg.hide(true)),
@@ -43,12 +44,13 @@ Examples:
   rowlock scan --setup-command 'npm run migrate' --server 'npm start' -- sh smoke.sh"
 )]
 pub(crate) struct Args {
-    /// Shell command that starts the application. It gets its port in PORT and its database in
-    /// DATABASE_URL. On Linux, fixed ports of localhost work too
+    /// Shell command that starts the application. The application should listen on the port in
+    /// PORT, and connect to the database in DATABASE_URL. On Linux, it may instead use fixed ports
+    /// of localhost, such as 3000 and 5432; your own database is not touched
     #[arg(long, value_name = "COMMAND", required_unless_present = "capture")]
     server: Option<String>,
-    /// The command that sends the requests, such as end-to-end tests, and its arguments. It gets their
-    /// address in BASE_URL, and in place of {url}
+    /// The command that sends the requests, such as end-to-end tests, with its arguments. It should
+    /// send them to the address in BASE_URL, which also replaces {url} in its arguments
     #[arg(
         trailing_var_arg = true,
         value_name = "TRAFFIC",
@@ -61,19 +63,22 @@ pub(crate) struct Args {
     /// Shell command that runs once before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
     setup_command: Option<String>,
-    /// Port to which the traffic command sends its requests, if it cannot be told another one. It also
-    /// selects among several fixed ports of the application
+    /// Port to which the TRAFFIC command sends its requests, if it cannot use BASE_URL. If the
+    /// application listens on several fixed ports, this also selects the one to record
     #[arg(long, value_name = "N")]
     port: Option<u16>,
     /// Receive the requests from the pytest plugin on this socket
     #[arg(long, hide = true, value_name = "SOCKET")]
     #[arg(conflicts_with_all = ["server", "traffic", "setup", "setup_command", "port"])]
     capture: Option<PathBuf>,
-    /// Service that the application may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
-    /// loopback address are explored
+    /// Service other than the database that the application may call during a race, as HOST:PORT or
+    /// a URL (repeatable). Plain HTTP calls to localhost are tried in different orders, like SQL
+    /// statements
     #[arg(long, value_name = "ADDRESS")]
     allow_service: Vec<String>,
-    /// Service that the application may use, and that does not affect the result (repeatable)
+    /// Service that the application may call freely, because you trust that it does not affect the
+    /// result, such as a collector of logs. Its calls are not checked. Give HOST:PORT or a URL
+    /// (repeatable)
     #[arg(long, value_name = "ADDRESS")]
     ignore_service: Vec<String>,
     #[command(flatten)]
@@ -89,12 +94,14 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Races")]
 struct Search {
-    /// Database of the races: postgres, mysql or mariadb (a temporary server), optionally with a
-    /// version, or a simulator such as sim:postgres [default: that of the tests, or PostgreSQL]
+    /// Database on which the races run. postgres, mysql or mariadb starts a temporary real server,
+    /// optionally of a version, as in postgres:18. A name such as sim:postgres selects Rowlock's
+    /// simulator [default: the kind of database that the tests use, or PostgreSQL]
     #[arg(long, value_name = "DATABASE")]
     on: Option<String>,
-    /// Whether the races run on a temporary server without --on: `auto` uses one if it is installed,
-    /// and otherwise the simulator
+    /// Whether the races run on a temporary real server if --on is not given. `auto` uses one if it
+    /// is installed, and otherwise the simulator. `always` requires one. `never` uses the
+    /// simulator, but cannot be combined with --server, which needs a real server for the recording
     #[arg(
         long,
         value_name = "WHEN",
@@ -102,23 +109,28 @@ struct Search {
         env = "ROWLOCK_REAL_SERVER"
     )]
     real_server: args::RealServer,
-    /// Scan a pull request: race only the requests that the changes since this Git reference affect, such
-    /// as origin/main, and report only the races that are new
+    /// Scan only what has changed since this Git reference, such as origin/main, and report only
+    /// the races that are new. Use this for pull requests
     #[arg(long, value_name = "REF")]
     since: Option<String>,
-    /// Race only the routes that match, such as 'POST /orders/*'; the method is optional (repeatable)
+    /// Scan only the routes that match this pattern, such as 'POST /orders/*'. The method is
+    /// optional (repeatable)
     #[arg(long, value_name = "PATTERN")]
     only: Vec<String>,
-    /// Do not race the routes that match (repeatable)
+    /// Exclude the routes that match this pattern from the scan, such as '/admin/*' or 'POST
+    /// /newsletter' (repeatable)
     #[arg(long, value_name = "PATTERN")]
     ignore_route: Vec<String>,
-    /// Table or column that may differ from a run of the requests one after another (repeatable)
+    /// Table or column to leave out when a result is compared with that of sending the requests one
+    /// after another, such as a log (repeatable)
     #[arg(long, value_name = "TABLE[.COLUMN]")]
     ignore: Vec<String>,
-    /// Race every request that writes, even one like an earlier one, and more pairs
+    /// Race every request that writes, and more pairs of different requests. By default, only one
+    /// is raced of the requests that have the same route and use the same tables in the same way
     #[arg(long)]
     thorough: bool,
-    /// Whether to try the usual fixes: `auto` does so for each new violation
+    /// Whether to try common fixes, such as adding FOR UPDATE, and report those that work. `auto`
+    /// tries them for each definite bug that you have not accepted
     #[arg(
         long,
         value_name = "WHEN",
@@ -126,14 +138,16 @@ struct Search {
         env = "ROWLOCK_FIXES"
     )]
     fixes: args::TryFixes,
-    /// Time budget of all races, such as 30s or 5min. The most useful races come first
-    /// [default: none, or with --since the time of the tests, and at least 30s]
+    /// Time limit for all races together, such as 30s or 5min. The races that are most likely to
+    /// find a bug run first [default: none; with --since, as long as the tests take, but at least
+    /// 30s]
     #[arg(long, value_name = "DURATION")]
     max_time: Option<String>,
     /// Number of races that run in parallel [default: the number of cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Run and report only part I of N of the races, such as 1/4
+    /// Divide the races into N parts, and run and report only part I, such as 1/4. Use this to
+    /// spread a scan over several CI jobs
     #[arg(long, value_name = "I/N")]
     shard: Option<Shard>,
 }
@@ -144,7 +158,8 @@ struct Report {
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     format: CheckFormat,
-    /// Write the format to this file, and the text to standard output
+    /// Write the report in the format of --format to this file, and print the human-readable report
+    /// to standard output
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Also write an HTML report that steps through each finding

@@ -37,7 +37,8 @@ pub(crate) struct Args {
     /// Database to simulate: sim:postgres, sim:mysql or sim:mariadb, optionally with a version
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
     on: String,
-    /// Let the command connect to addresses other than Rowlock's
+    /// Let the command connect to any network address. By default, it can reach only the simulated
+    /// database
     #[arg(long, requires = "command")]
     allow_network: bool,
     /// Command to run, with its arguments

@@ -8,10 +8,10 @@ use rowlock_pipeline::{DatabaseName, Dialect, ServerVersion};
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// List the database servers available for replays on this machine
+/// List the databases that Rowlock can simulate, and the real servers on this machine
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Also start each server and print its version
+    /// Also start a temporary server of each database, to check that it works
     #[arg(long)]
     start: bool,
 }

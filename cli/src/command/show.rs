@@ -12,16 +12,29 @@ use crate::exit::Exit;
 use crate::output::Output;
 use crate::selection::Selection;
 
-/// Print a finding of the last scan, a scenario or a schedule, without running it
+/// Print a finding of the last scan in full, or a scenario or schedule file
+///
+/// For a finding, this prints its SQL statements, its test, and a command that repeats only that
+/// race. For a scenario file, it prints the scenario and its pinned schedules, which are fixed
+/// orders of its steps. A schedule file is one run that `--write-schedules` has saved. Nothing is
+/// run.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock show 2                      finding 2 of the last scan
+  rowlock show note                   its races that lie entirely in libraries
+  rowlock show report-from-ci.json 2  finding 2 of a report that --format json wrote
+  rowlock show job.toml
+  rowlock show out/job.schedule")]
 pub(crate) struct Args {
-    /// Numbers of findings, or `note` for the races in libraries, optionally with the JSON report of a
-    /// scan. Or else schedule or scenario files
+    /// Numbers of findings, as listed at the end of the scan, or `note` for the races that lie
+    /// entirely in libraries. To use another scan than the last, also name its JSON report. Or,
+    /// instead of all these, scenario files or schedule files
     #[arg(required = true, value_name = "N|FILE")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
     filter: args::CaseFilter,
-    /// Show only pinned schedules with this name (repeatable)
+    /// Show only the pinned schedule with this name (repeatable)
     #[arg(long, value_name = "NAME", help_heading = "Selection")]
     pinned: Vec<String>,
 }
@@ -32,7 +45,8 @@ fn show_findings(selection: &Selection, output: &Output) -> Result<Exit, Failure
     let mut findings = Vec::from_iter(selection.numbers.iter().map(|&n| report.numbered(n)));
     if selection.has_note {
         let note = report.of_level(Level::Note).next();
-        findings.push(note.ok_or_else(|| "the scan had no note".to_owned()));
+        findings
+            .push(note.ok_or_else(|| "the scan had no note about races in libraries".to_owned()));
     }
     let texts: Result<Vec<_>, String> = findings
         .into_iter()
@@ -47,7 +61,8 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let selection = Selection::new(&args.paths);
     if selection.has_note || !selection.numbers.is_empty() {
         if !args.pinned.is_empty() || args.filter != args::CaseFilter::default() {
-            let message = "the options that select cases do not apply to the findings of a scan";
+            let message = "--isolation, --variant and --pinned apply only to scenario files, not \
+                to the findings of a scan";
             return Err(Failure::Usage(message.to_owned()));
         }
         return show_findings(&selection, output);

@@ -21,14 +21,17 @@ use crate::exit::Exit;
 use crate::interrupt;
 use crate::output::Output;
 
-/// Run PostgreSQL isolation specs, as isolationtester does
+/// Run the .spec files of PostgreSQL's isolation tests, as its isolationtester does
 ///
-/// With `--expected`, compares the output with the files in a directory (`NAME.out`, and
-/// `NAME_0.out` to `NAME_9.out`) instead of printing it. The exit code is 0 only if every
+/// A spec defines the steps of several sessions, and permutations, which are the orders in which to
+/// run those steps. By default, this command prints the output of each permutation.
+///
+/// With `--expected`, it compares the output with the files in a directory instead: `NAME.out`, or
+/// one of the alternatives `NAME_0.out` to `NAME_9.out`. The exit code is 0 only if every
 /// permutation matches.
 ///
-/// With `--against`, compares the output with that of another server. Where that server is
-/// nondeterministic, a permutation matches if any of several runs produces the same output.
+/// With `--against`, it compares the output with that of another server. Because the output of a
+/// real server can vary, a permutation matches if any of several runs there has the same output.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -25,10 +25,16 @@ const SCAN: &[Entry] = &[
     ),
     ("setup", "SQL file or directory of migrations"),
     ("setup_command", "Shell command that creates the tables"),
-    ("port", "Port to which the tests send, if it is fixed"),
-    ("only", "Race only these routes, such as 'POST /orders/*'"),
-    ("ignore_route", "Do not race these routes"),
-    ("ignore", "Data that may differ from a serial run"),
+    (
+        "port",
+        "Port to which the tests send requests, if it is fixed",
+    ),
+    ("only", "Scan only these routes, such as 'POST /orders/*'"),
+    ("ignore_route", "Do not scan these routes"),
+    (
+        "ignore",
+        "Table or column to leave out when results are compared",
+    ),
     ("on", "Database: postgres, mysql or mariadb"),
 ];
 
@@ -39,30 +45,51 @@ const RUN: &[Entry] = &[
     ("rows", "Statement that inserts initial rows"),
     ("request", "HTTP request to send, as 'METHOD PATH [BODY]'"),
     ("header", "Header of every request, as 'NAME: VALUE'"),
-    ("enqueue", "SQL that adds a job for a polling worker"),
-    ("count", "Concurrent instances, or copies of a request"),
+    (
+        "enqueue",
+        "SQL that adds a job, for workers that never exit",
+    ),
+    (
+        "count",
+        "Number of concurrent instances, or of copies of a request",
+    ),
     ("never", "Query that must never return a row"),
     ("at_end", "Query that must return no row at the end"),
-    ("ignore", "Data that may differ from a serial run"),
+    (
+        "ignore",
+        "Table or column to leave out when results are compared",
+    ),
     (
         "update_baseline",
         "Accept all findings, so that only new ones fail",
     ),
-    ("crashes", "Instances that may crash"),
+    ("crashes", "Number of instances that may crash"),
 ];
 
 const CHECK: &[Entry] = &[
     ("paths", "Scenario files, or directories of them"),
-    ("allow_programs", "Run the programs that the files name"),
-    ("variant", "Check only this variant"),
+    (
+        "allow_programs",
+        "Allow the files to start the programs that they name",
+    ),
+    (
+        "variant",
+        "Check only this variant of the scenario, such as its fix",
+    ),
     ("guarantee", "Built-in checks to add, such as no-deadlock"),
 ];
 
 /// The options that follow those of `scan`, `run` and `check`.
 const SHARED: &[Entry] = &[
-    ("on", "Database, such as sim:mysql, or postgres (real)"),
+    (
+        "on",
+        "Database: simulated, as in sim:mysql, or real, as in postgres",
+    ),
     ("isolation", "Isolation level, such as 'repeatable read'"),
-    ("confirm", "Rerun a counterexample on a real server"),
+    (
+        "confirm",
+        "Repeat a run that shows a bug on a real database server",
+    ),
     ("max_time", "Time limit, such as 30s or 5min"),
     ("html", "Also write an HTML report"),
     ("format", "Output format"),

@@ -22,11 +22,15 @@ pub(crate) enum Args {
     Claims(BenchClaims),
 }
 
-/// Measure the claim and settle throughput of each claim strategy against a baseline
+/// Measure how fast workers can take jobs from a queue table, with each way of locking them
 ///
-/// Starts a temporary server with durability enabled and drains the same number of rows in each
-/// configuration. The baselines perform the same round trips and commits without claim logic, on
-/// rows that are assigned to workers in advance.
+/// To claim a job is to take its row so that no other worker gets it. The strategies for that are
+/// row locks, leases and advisory locks. This command starts a temporary server with durable
+/// commits, fills a queue, and measures how fast each strategy claims and deletes all its rows.
+///
+/// For comparison, a baseline makes the same round trips and commits on rows that are assigned to
+/// the workers in advance. The column `vs. base` is the throughput relative to that baseline, and
+/// `in claims` is the share of the workers' time that they spend claiming.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchClaims {
     /// Database to benchmark: postgres, mysql, mariadb, sqlite or all
@@ -38,13 +42,13 @@ pub(crate) struct BenchClaims {
     /// Number of concurrent workers (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 4])]
     workers: Vec<u32>,
-    /// Number of rows per claim (repeatable)
+    /// Number of rows that a worker claims at once (repeatable)
     #[arg(long, value_name = "N", default_values_t = [1, 10])]
     batch: Vec<u32>,
     /// Simulated processing time per row, such as 5ms (repeatable)
     #[arg(long, value_name = "DURATION", default_values_t = ["0ms".to_owned()])]
     handler: Vec<String>,
-    /// Number of runs per configuration; strategies take turns, and the median is reported
+    /// Number of runs per configuration; the strategies alternate, and the median is reported
     #[arg(long, value_name = "N", default_value_t = 1)]
     repeat: u32,
     /// Output format

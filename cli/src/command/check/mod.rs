@@ -21,10 +21,16 @@ use crate::{args, config, interrupt};
 /// the crate.
 const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
 
-/// Find race conditions in scenario files
+/// Find race conditions in scenario files, which describe concurrent SQL in TOML
 ///
-/// Explores all interleavings of each scenario, compares the verdict with the expected one, and runs
-/// the pinned schedules on the simulator. Directories are searched for `*.toml` and `*.spec` files.
+/// A scenario has tables, processes that run SQL concurrently, and conditions that must hold. This
+/// command runs the processes in every order of their statements. A run that breaks a condition is
+/// called a counterexample. Directories are searched for `*.toml` and `*.spec` files.
+///
+/// Each combination of variant, database and isolation level in a file is a case, and gets its own
+/// verdict, such as `holds` or `violated`. A case passes if that is the verdict that the file
+/// expects, which is `holds` by default. Any pinned schedules of the file, which are fixed orders
+/// of steps with expected results, are run on the simulator too.
 ///
 /// A single file is reported case by case, with its counterexamples. Several files get one line
 /// each, and details only where the result is not the expected one.
@@ -46,8 +52,9 @@ pub(crate) struct Args {
     /// Name the methods of the crate `rowlock` in advice, which must have this interface
     #[arg(long, hide = true, value_name = "INTERFACE", value_parser = [RUST_INTERFACE])]
     rust_test: Option<String>,
-    /// Make a check of programs inconclusive if it finds nothing and this system cannot supervise
-    /// them, so that their timers were not explored; ROWLOCK_SUPERVISOR=off accepts real clocks
+    /// Do not let a check of programs pass on a system where Rowlock cannot control their clocks,
+    /// such as macOS, because it would miss bugs with timeouts and leases. The verdict is then
+    /// `incomplete`, unless you accept real clocks with ROWLOCK_SUPERVISOR=off
     #[arg(long, conflicts_with = "shard")]
     require_supervisor: bool,
     #[command(flatten)]

@@ -20,8 +20,8 @@ use crate::{config, interrupt};
 #[command(next_help_heading = "Several machines")]
 #[group(skip)]
 pub(crate) struct Args {
-    /// Run only part I of N of the searches, such as 1/4, and report no verdict; `rowlock merge`
-    /// reports on all parts
+    /// Divide the check into N parts, called shards, and run only part I, such as 1/4. A shard
+    /// reports no verdict; run `rowlock merge` on the files of all shards to get one
     #[arg(long, value_name = "I/N", requires = "shard_file")]
     shard: Option<Shard>,
     /// File to which --shard writes its results
@@ -87,7 +87,9 @@ pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
 fn describe_options(args: &super::Args) -> Result<Map<String, Value>, Failure> {
     let Ok(Value::Object(mut options)) = serde_json::to_value(&args.options) else {
         return Err(Failure::Internal(
-            "internal error: the options cannot be serialized".to_owned(),
+            "internal error: the options cannot be serialized; this is a bug in Rowlock; please \
+             report it"
+                .to_owned(),
         ));
     };
     options.insert("allow-programs".to_owned(), args.allow_programs.into());

@@ -94,7 +94,7 @@ fn read_statements(argument: &str) -> Result<Source, Failure> {
     if argument == "-" {
         let invalid = |cause: &str| Failure::Usage(format!("standard input: {cause}"));
         return match io::read_to_string(io::stdin().take(INPUT_MAX + 1)) {
-            Ok(text) if text.len() as u64 > INPUT_MAX => Err(invalid("too large")),
+            Ok(text) if text.len() as u64 > INPUT_MAX => Err(invalid("larger than 64 MiB")),
             Ok(text) => Ok(Source::new("standard input", text)),
             Err(error) => Err(invalid(&error.to_string())),
         };
