@@ -339,7 +339,7 @@ fn hostile_schedules_and_specs_are_rejected() {
             "at most 200 sessions",
         ),
         ("spec", "session \"a\0b\"".to_owned(), "a NUL character"),
-        ("spec", numbered(6, session(6)), "too many interleavings"),
+        ("spec", numbered(6, session(6)), "too many orders"),
         ("spec", numbered(1, session(20_000)), "at most 1000 steps"),
         ("spec", numbered(300, session(1)), "at most 100 sessions"),
     ] {

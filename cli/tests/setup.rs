@@ -90,7 +90,10 @@ fn migrations_are_ordered_as_their_tool_orders_them() {
     assert_contains(&order("V1__a.sql V1.0__b.sql"), "has the same version as");
     assert_contains(&order("V1__a.sql V2__b.java"), "is not an SQL file");
     assert_contains(&order("0001_initial.py __init__.py"), "is not an SQL file");
-    assert_contains(&order("1_a.sql 2_b/migration.sql"), "cannot be ordered");
+    assert_contains(
+        &order("1_a.sql 2_b/migration.sql"),
+        "their order is unknown",
+    );
     assert_contains(&order("README.md"), "no SQL migrations");
 }
 

@@ -211,7 +211,12 @@ impl Expected {
                 let inner = text
                     .strip_prefix("waits (")
                     .and_then(|t| t.strip_suffix(')'));
-                let labels = inner.ok_or_else(|| format!("`{text}` is not a valid outcome"))?;
+                let labels = inner.ok_or_else(|| {
+                    format!(
+                        "`{text}` is not a valid outcome; expected one such as `ok`, `1 affected`, \
+                         `1 row (7)`, `error 23505` or `waits`"
+                    )
+                })?;
                 let mut labels: Vec<Arc<str>> =
                     labels.split(',').map(|label| label.trim().into()).collect();
                 labels.sort();
@@ -338,12 +343,19 @@ impl NameResolver<'_> {
         else {
             return match (row, option) {
                 (None, None) => Ok((action, Selection::default())),
-                _ => Err(format!("`{token}` is not a step")),
+                _ => Err(format!(
+                    "`{token}` is not a step, so it cannot have `[ROW]` or `=VALUE`"
+                )),
             };
         };
         let step = &self.processes[process].steps()[index];
         let row = match (&step.for_each, row, last.get(&process)) {
-            (None, Some(_), _) => return Err(format!("`{}` has no `for_each`", step.name)),
+            (None, Some(_), _) => {
+                return Err(format!(
+                    "`{}` has no `for_each`, so it cannot have a row number",
+                    step.name
+                ));
+            }
             (_, Some(row), _) => row,
             (Some(for_each), None, Some(&(previous, row))) if for_each.body.contains(&previous) => {
                 row + usize::from(previous >= index)
@@ -361,7 +373,12 @@ impl NameResolver<'_> {
                     format!("expected one of {}", tokens.join(", "))
                 })?
             }
-            (_, Some(_)) => return Err(format!("`{}` has no `choose`", step.name)),
+            (_, Some(_)) => {
+                return Err(format!(
+                    "`{}` has no `choose`, so it cannot have `=VALUE`",
+                    step.name
+                ));
+            }
             (_, None) => 0,
         };
         Ok((action, Selection { row, option }))

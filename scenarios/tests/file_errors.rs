@@ -270,7 +270,7 @@ fn step_and_process_errors() {
         (
             "name = 'worker'",
             "name = '1st'",
-            "x.toml:8:8: `1st` is not a valid process name",
+            "x.toml:8:8: `1st` is not a valid process name: start with a letter and use only letters, digits, `_` and `-`",
         ),
         (
             "count = 2",
@@ -306,7 +306,7 @@ fn property_errors() {
         (
             "event = 'take.affected == 1'",
             "sql = 'SELECT :process'",
-            "x.toml:28:15: a property query can only use bindings together with an `event`\nx.toml:29:1: an `always` does not accept the key `at_most`\n    help: valid keys: event, name, report, sql",
+            "x.toml:28:15: the query of a property can use a binding such as `:name` only if the property also has an `event`\nx.toml:29:1: an `always` does not accept the key `at_most`\n    help: valid keys: event, name, report, sql",
         ),
         (
             "event = 'take.affected == 1'\n",
@@ -352,7 +352,7 @@ fn pinned_schedule_errors() {
         (
             "'1 affected']",
             "'one affected']",
-            "x.toml:34:46: `one affected` is not a valid outcome",
+            "x.toml:34:46: `one affected` is not a valid outcome; expected one such as `ok`, `1 affected`, `1 row (7)`, `error 23505` or `waits`",
         ),
         (
             "'1 affected']",
@@ -475,7 +475,7 @@ fn schedule_errors() {
         (
             "a look #0",
             "b look #0",
-            "x:9:1: `b` is not a declared process; specify the process number with `%`",
+            "x:9:1: `b` is not a declared process; add a `process` header for it, or specify the process number with `%`",
         ),
         (
             "a look #0",

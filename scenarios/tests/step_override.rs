@@ -77,7 +77,7 @@ fn a_reference_to_a_renumbered_step_is_an_error() {
     let base = BASE.replace("look.rows > 0", "step1.ran");
     let text = format!(r#"{base}step = [{{ before = "step1", app = "first" }}]"#);
     let error = Scenario::parse(Source::new("x.toml", text)).expect_err("the step has moved");
-    let expected = "a variant renumbers `step1` of `a`";
+    let expected = "the default name `step1` of a step of `a`, but a variant changes the numbers";
     assert!(error.to_string().contains(expected), "{error}");
 }
 

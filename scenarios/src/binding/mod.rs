@@ -205,7 +205,7 @@ pub(crate) fn bind(
             .filter(|form| matches!(form, Form::InList { test, .. } if test.start >= previous_end));
         let form = match list.filter(|_| binding.is_list) {
             _ if binding.is_list && binding.second.is_none() => {
-                Err("only a column of a step is a list, as in `:pick.id[]`".to_owned())
+                Err("`[]` can only follow a column of a step, as in `:pick.id[]`".to_owned())
             }
             Some(form) => Ok(form),
             None if binding.is_list && dialect != Dialect::Postgres => Err(format!(

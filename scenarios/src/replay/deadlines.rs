@@ -235,7 +235,7 @@ impl Pacer {
             match (moment.change, own) {
                 (Change::Checks, _) if moment.timeouts.check() > LATEST_CHECK => {
                     return Err(format!(
-                        "{} checks for a deadlock only after {} s",
+                        "the `deadlock_timeout` of {} is {} s, which is too long to wait for",
                         moment.session,
                         moment.timeouts.check().as_secs()
                     ));
@@ -276,13 +276,16 @@ impl Pacer {
     /// because its statement was held for longer than its `lock_timeout`.
     pub fn expired_hold(&self, number: usize, outcome: &Outcome) -> Option<String> {
         let held = self.long_holds.iter().find(|held| held.event == number)?;
-        matches!(outcome, Outcome::Failed(error) if error.class == ErrorClass::Contention).then(|| {
-            format!(
-                "the deadlock needs a slow statement of {}, as on a large table; Rowlock can delay it \
-                 between two table locks only with a lock wait, which its `lock_timeout` ends too soon",
-                held.session
-            )
-        })
+        matches!(outcome, Outcome::Failed(error) if error.class == ErrorClass::Contention).then(
+            || {
+                format!(
+                    "the deadlock needs a slow statement of {}, as on a large table; to slow that \
+                     statement down between two table locks, Rowlock makes it wait for a lock, \
+                     but its `lock_timeout` ends the wait too soon",
+                    held.session
+                )
+            },
+        )
     }
 
     /// Returns how long to wait before the next event.

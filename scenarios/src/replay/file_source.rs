@@ -278,7 +278,10 @@ impl FileSource<'_> {
     ) -> Result<Statement, ReplayError> {
         let args = statement.args.iter().map(|arg| {
             let arg = self.ids.translate(arg).map_err(|unknown| {
-                format!("cannot map {unknown} to this server: no earlier result contained it")
+                format!(
+                    "the statement uses {unknown}, an ID that the simulator generated; no earlier \
+                     result contained it, so the corresponding ID on this server is unknown"
+                )
             })?;
             self.timestamps.translate(event, &arg)
         });

@@ -257,7 +257,7 @@ fn run_with_plans(
             return Ok(run);
         }
     }
-    let reason = "the server's timeouts and deadlock checks came in another order";
+    let reason = "the server's timeouts and deadlock checks did not fire in the expected order";
     Err(ReplayError::OtherOrder(reason.to_owned()))
 }
 

@@ -552,7 +552,8 @@ impl<'a> SessionTable<'a> {
 }
 
 fn pauses_of(harness: &mut dyn Harness) -> Result<&mut dyn Pauses, HarnessError> {
-    let missing = || HarnessError::cannot_force("this server cannot preempt statements");
+    let missing =
+        || HarnessError::cannot_force("this server cannot pause a statement partway through");
     harness.pauses().ok_or_else(missing)
 }
 

@@ -74,7 +74,9 @@ impl TimestampMap {
         };
         if readings.any(|other| other.actual != first.actual) {
             return Err(format!(
-                "cannot map {value} to this server: {process} read several timestamps in its place"
+                "the statement uses the timestamp {value} from an earlier result, but on this \
+                 server {process} read several different timestamps in its place, so Rowlock \
+                 cannot tell which one to send"
             ));
         }
         Ok(first.actual.clone())

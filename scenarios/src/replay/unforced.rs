@@ -33,7 +33,8 @@ pub fn check_forced(
     };
     let reason = if let Some(at) = step.filter(|_| run.took_other_branch()) {
         format!(
-            "the server chose another waiter or deadlock victim at step {}",
+            "the server resumed another blocked session or chose another deadlock victim \
+             at step {}",
             at + 1
         )
     } else if let Some(at) =
@@ -41,11 +42,14 @@ pub fn check_forced(
     {
         // A gate holds a statement only near the point, so a later mismatch proves nothing.
         format!(
-            "the statement of step {} cannot be paused at exactly that point",
+            "the statement of step {} must pause partway through, and cannot be paused at exactly \
+             that point on this server",
             at + 1
         )
     } else if live.waiters().is_none() && matches_simulator(false) && !matches_simulator(true) {
-        "a waiter must resume late, and this server cannot hold it back".to_owned()
+        "a blocked session must resume some time after it gets its lock, and Rowlock cannot delay \
+         it on this server"
+            .to_owned()
     } else {
         return Ok(());
     };

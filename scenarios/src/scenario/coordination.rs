@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::{Dialect, Value};
 
-use super::process::{is_label, unknown_name};
+use super::process::{LABEL_HELP, is_label, unknown_name};
 use super::reader::{Reader, Table};
 use super::{Process, StepAction};
 use crate::source::Text;
@@ -51,7 +51,7 @@ fn signal_name(name: Text, reader: &mut Reader) -> Arc<str> {
         let message = "`notification` cannot name a signal; send a notification with NOTIFY";
         reader.problem(name.span, message);
     } else if !is_label(&name.text) {
-        let message = format!("`{}` is not a valid signal name", name.text);
+        let message = format!("`{}` is not a valid signal name: {LABEL_HELP}", name.text);
         reader.problem(name.span, message);
     }
     name.text

@@ -243,7 +243,10 @@ pub(super) fn check_header(
         .iter()
         .any(|r| r.eq_ignore_ascii_case(name))
     {
-        reader.problem(name_span, format!("Rowlock sets `{name}` itself"));
+        reader.problem(
+            name_span,
+            format!("Rowlock sets `{name}` itself; remove this header"),
+        );
     } else if value.contains(['\r', '\n', '\0']) {
         reader.problem(value_span, "the value of a header must be a single line");
     }

@@ -57,7 +57,7 @@ struct Scenario {
     title: String,
     /// An explanation of the bug and its fix.
     description: Option<String>,
-    /// The origin of the scenario, such as a bug report.
+    /// Where the scenario comes from, such as links to bug reports.
     source: Option<Vec<String>>,
     /// Modified copies of the scenario, such as the fix.
     variant: Option<Vec<Variant>>,
@@ -94,76 +94,114 @@ struct CaseKeys {
     setup_command: Option<Vec<String>>,
     /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
     setup_step: Option<Vec<SetupStep>>,
-    /// For workers that never exit, a script that adds a job. `{n}` stands for its number.
+    /// SQL that adds one job, for workers that never exit. `{n}` stands for the number of the job.
+    /// Rowlock then keeps the workers running, and gives them many jobs in random orders of
+    /// statements.
     enqueue: Option<Sql>,
-    /// A program, with its arguments, that adds jobs instead. It reads their numbers as lines of its
-    /// standard input. If an argument contains `{n}`, it runs once for each job.
+    /// Instead of `enqueue`: a program, with its arguments, that adds jobs. It must keep running,
+    /// and add one job for each line of its standard input, which is the number of that job. If an
+    /// argument contains `{n}`, the program instead runs once for each job, with the number in that
+    /// place.
     enqueue_command: Option<Vec<String>>,
-    /// The number of random episodes for workers that never exit. Defaults to 200.
+    /// The length of a check of workers that never exit, in episodes. An episode adds a few jobs,
+    /// causes at most one fault, such as a long pause of a worker, and waits until the jobs are
+    /// done. The default is 200.
     #[schemars(range(min = 1, max = 100_000_000))]
     episodes: Option<u32>,
-    /// The seed of those episodes, unless `--seed` is given.
+    /// The seed for the random decisions in a check of workers that never exit. `--seed` overrides
+    /// it.
     #[schemars(range(max = i64::MAX))]
     seed: Option<u64>,
-    /// The fault budget, and other limits of the search.
+    /// How many faults, such as crashes, Rowlock may cause in one run, and other limits on the runs
+    /// that it tries.
     bounds: Option<Bounds>,
-    /// Whether statements can be preempted between rows (the default), or are atomic.
+    /// When other sessions can run during a statement. With `"row"`, the default, they can run
+    /// partway through it, for example between two rows that it locks. With `"statement"`, they can
+    /// run only while it waits for a lock, which is faster but misses some races.
     granularity: Option<Granularity>,
-    /// The number of server connections of a transaction pooler, or 0 for none.
+    /// Puts a simulated connection pooler, like PgBouncer in transaction mode, in front of
+    /// PostgreSQL. The processes share this number of server connections. The default, 0, means no
+    /// pooler.
     #[schemars(range(min = 0, max = 8))]
     pooler: Option<u32>,
     /// Whether `UPDATE` counts matched instead of changed rows on MySQL and MariaDB.
     found_rows: Option<bool>,
-    /// Whether to accept a scenario in which nothing waits or conflicts.
+    /// Whether the scenario may pass even if its processes never wait for or conflict with each
+    /// other. By default, it then has the verdict `vacuous`, because it has probably tested
+    /// nothing.
     allow_no_contention: Option<bool>,
-    /// Built-in checks that need no invariant.
+    /// Built-in checks to apply, such as `"no deadlock"`. They need no query or condition of yours.
     guarantees: Option<Vec<BuiltInCheck>>,
-    /// The tables and columns that `no race` does not compare, as `TABLE` or `TABLE.COLUMN`.
+    /// The tables and columns, as `TABLE` or `TABLE.COLUMN`, that the built-in check `no race`
+    /// leaves out when it compares a result with that of running the processes one after another.
     ignore: Option<Vec<String>>,
-    /// Whether to explore alternative query plans, and whether their violations are warnings.
+    /// Whether to also check the other query plans that the server could choose, for example for
+    /// larger tables. `"default"` checks only the simulator's usual plans. `"warn"`, the default,
+    /// checks the others too, and gives a warning for a bug that needs one of them. `"all"` fails
+    /// for such a bug.
     plans: Option<Plans>,
     /// The client programs that run concurrently.
     process: Option<Vec<Process>>,
-    /// Invariants that are checked after every step.
+    /// Things that must never happen. They are checked after every step.
     never: Option<Vec<Never>>,
-    /// Conditions that must be true at least once in the exploration.
+    /// Things that must happen in at least one run, to show that the scenario reaches the situation
+    /// that it is meant to test. Otherwise the verdict is `vacuous`.
     sometimes: Option<Vec<Sometimes>>,
-    /// Invariants that are checked at the end of every complete run.
+    /// Conditions that are checked at the end of each run in which every process has finished or
+    /// crashed.
     at_end: Option<Vec<AtEnd>>,
-    /// Named queries that a pinned schedule can run between two actions.
+    /// Named queries that a `pinned` schedule can run between two of its actions, for example to
+    /// look at `pg_locks`.
     observer: Option<Vec<Observer>>,
-    /// Fixed interleavings with the expected outcome of each action.
+    /// Pinned schedules: fixed orders of steps, written by hand, with the expected outcome of each
+    /// step.
     pinned: Option<Vec<Pinned>>,
-    /// The expected verdict by `database` or `database/level`. The default is `holds`.
+    /// The expected verdicts, such as `"violated: NAME"`. Each key is a database, optionally with
+    /// an isolation level, as in `"postgres/read committed"`. The default is `"holds"`, which means
+    /// that no run breaks a property.
     expect: Option<BTreeMap<String, Verdict>>,
-    /// Why `--confirm` cannot show the expected violation, by `database` or `database/level`.
+    /// The reason why no real server can show an expected violation, with the same keys as
+    /// `expect`. `--confirm` then prints this reason instead of being inconclusive.
     unconfirmable: Option<BTreeMap<String, String>>,
 }
 
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct Bounds {
-    /// The number of processes that may crash.
+    /// The number of processes that may crash in one run. The default is 0.
     crashes: Option<Bound>,
-    /// The processes that may crash, by name or label. The default is all.
+    /// The only processes that may crash, each as a name such as `"worker"`, or as one of its
+    /// copies, such as `"worker-1"`. The default is all.
     crash_only: Option<Vec<String>>,
-    /// The number of sessions that the server may terminate.
+    /// The number of sessions that the server may terminate in one run, as with
+    /// `pg_terminate_backend`. The default is 0.
     kills: Option<Bound>,
-    /// The number of connections that may be dropped with a statement in flight.
+    /// The number of connections that may break during a statement in one run. The default is 0.
     drops: Option<Bound>,
-    /// The number of times that the clock may advance to the next relevant time. The default is 1 if a step compares a time with the clock, 2 if it uses a window of time such as the current hour, and otherwise 0.
+    /// The number of times per run that the clock may jump ahead to a time at which something
+    /// changes, such as the end of a lease. The default is 1 if a step compares a time with the
+    /// clock, 2 if it uses a window of time such as the current hour, and otherwise 0.
     clock: Option<Bound>,
-    /// The number of client timeouts per process.
+    /// The number of times that each process may stop waiting for a step that has `cancel = true`,
+    /// as after a timeout in the client. The default is 0.
     cancels: Option<Bound>,
-    /// The number of rounds per process, counting retries. The default, 0, means unlimited.
+    /// The number of times that each process may go through its steps, with `repeat` or after a
+    /// `retry`, including the first time. The default, 0, means unlimited.
     rounds: Option<Bound>,
-    /// The number of sleeps that each process may finish without using `clock`. The default is 2.
+    /// The number of `sleep` steps that each process may finish in one run without counting against
+    /// `clock`. The default is 2.
     sleeps: Option<Bound>,
-    /// The number of times per run that a statement may be preempted. The default is 2.
+    /// The number of times per run that a statement may be paused partway through, so that other
+    /// sessions can run. The default is 2.
     preemptions: Option<Bound>,
-    /// The number of delays of programs per run. By default 1, and more while that is cheap.
+    /// For processes with a `command`: the number of delays per run. A delay is a pause of a
+    /// program, a reply so slow that the program's own timeout fires, or a reply that arrives
+    /// before the reply to an earlier statement of the same program. The default is 1, and more if
+    /// the search stays short.
     delays: Option<Bound>,
-    /// The longest pause of a program or server timeout of a script, such as `"20s"`. The default is one hour.
+    /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a
+    /// process with steps, a server timeout that it sets, such as `lock_timeout`, expires without
+    /// `clock` only if it is at most this long. The default is one hour.
     max_delay: Option<String>,
 }
 
@@ -177,17 +215,18 @@ struct Process {
     count: Option<u32>,
     /// The number of database connections per process. The default is 1.
     sessions: Option<SessionNumber>,
-    /// An isolation level that overrides the level of the case.
+    /// The isolation level of this process, in place of the one that is being checked.
     isolation: Option<Level>,
     /// A script that is sent on each new session.
     connect: Option<Sql>,
-    /// The offset of the process's clock, such as `"+20s"` or `"-500ms"`.
+    /// How far the clock of the process is ahead of the server's, such as `"+20s"` or `"-500ms"`.
     skew: Option<String>,
     /// Variables and their initial values.
     vars: Option<BTreeMap<String, Constant>>,
     /// Whether to start again after the last step.
     repeat: Option<bool>,
-    /// With `repeat`: an expression that ends the process if it is true after a round.
+    /// With `repeat`: an expression that is evaluated after the last step. If it is true, the
+    /// process ends instead of starting again.
     until: Option<String>,
     /// The steps, in order.
     step: Option<Vec<Step>>,
@@ -195,20 +234,26 @@ struct Process {
     sql_file: Option<SetupFile>,
     /// An unmodified program to run instead of steps, with its arguments.
     command: Option<Vec<String>>,
-    /// With `command`: whether an unsuccessful exit is accepted.
+    /// With `command`: whether the program may exit with a status other than 0.
     may_fail: Option<bool>,
-    /// With `command`: whether the program may connect to addresses other than Rowlock's.
+    /// With `command`: whether the program may connect to any network address. By default, it can
+    /// reach only its database and the services that are named here.
     allow_network: Option<bool>,
-    /// With `command`: the services that the program may use, each as `HOST:PORT` or a URL.
+    /// With `command`: the services other than the database that the program may call, each as
+    /// `HOST:PORT` or a URL. Plain HTTP calls to localhost are tried in different orders, like SQL
+    /// statements. With any other call, a check that finds no bug is `incomplete`.
     allow_services: Option<Vec<String>>,
-    /// With `command`: further services that it may use, and that do not affect the result.
+    /// With `command`: the services that the program may call freely, because you trust that they
+    /// do not affect the result, each as `HOST:PORT` or a URL. Their calls are not checked.
     ignore_services: Option<Vec<String>>,
     /// Makes the program an HTTP server, and lists the concurrent requests to send to it. It must
     /// listen on the port in the variable `PORT`, which also replaces `{port}` in `command`.
     request: Option<Vec<HttpRequest>>,
-    /// Whether one server gets all requests. By default, each goes to a replica of its own.
+    /// Whether one instance of the program gets all requests. By default, each request goes to its
+    /// own instance, as behind a load balancer.
     single_server: Option<bool>,
-    /// The name of Rust code to run instead of steps, such as `"lease-worker"`.
+    /// The name of Rust code that is built into Rowlock, such as `"lease-worker"`, to run instead
+    /// of steps.
     actor: Option<String>,
     /// The parameters of the actor.
     params: Option<BTreeMap<String, Constant>>,
@@ -256,29 +301,34 @@ struct StepOverride {
 struct StepKeys {
     /// An identifier that is unique in the process. The default is `step1`, `step2`, and so on.
     name: Option<String>,
-    /// Sends one statement. `:step.column` binds a result of an earlier step.
+    /// Sends one statement. In it, `:step.column` stands for that column of the first row that an
+    /// earlier step returned.
     sql: Option<Sql>,
-    /// Sends a script as one multi-statement query, without bindings.
+    /// Sends a script as one multi-statement query. It cannot refer to results with `:step.column`.
     batch: Option<Sql>,
     /// Waits on the process's clock, such as `"15s"`, `"200ms"` or `"5min"`.
     sleep: Option<String>,
     /// Closes the session. It reconnects before its next use.
     close: Option<True>,
-    /// Describes application work outside the database.
+    /// A description of work that the process does outside the database. Nothing is executed, but
+    /// other processes can run before and after this step.
     app: Option<String>,
     /// Sends a signal with this name to the processes that wait for it.
     signal: Option<String>,
     /// Waits for a signal with this name, or for a `"notification"` from the server.
     wait_for: Option<String>,
-    /// Takes any one of these values. Each of them is explored.
+    /// Chooses one of these values, which later steps read as `NAME.value`, where `NAME` is the
+    /// name of this step. Rowlock tries each value in separate runs.
     choose: Option<Vec<Constant>>,
     /// With `wait_for = "notification"`: returns no row instead of waiting.
     poll: Option<True>,
-    /// With `wait_for`: whether the process counts as finished while it waits.
+    /// With `wait_for`: whether the process counts as finished while it waits. Otherwise a wait
+    /// that never ends is a violation.
     may_wait_forever: Option<bool>,
     /// Runs the step once for each row of the named step.
     for_each: Option<String>,
-    /// Whether using only the first of several rows is intended.
+    /// Whether it is intended that only the first of several rows is read, as with `step.column`.
+    /// Otherwise Rowlock adds a note about that to its report.
     first: Option<bool>,
     /// An expression. The step is skipped unless it is true.
     when: Option<String>,
@@ -286,48 +336,57 @@ struct StepKeys {
     set: Option<BTreeMap<String, String>>,
     /// The session that sends the statement. The default is 1.
     session: Option<SessionNumber>,
-    /// The error classes that restart the process.
+    /// The classes of errors after which the process rolls back and starts again from its first
+    /// step.
     retry: Option<Vec<ErrorClassName>>,
     /// The error classes after which only this step is sent again.
     retry_statement: Option<Vec<ErrorClassName>>,
     /// With `retry_statement`: the maximum number of times that the step is sent.
     #[schemars(range(min = 1, max = 1000))]
     attempts: Option<u32>,
-    /// Whether any other error ends the process (the default), or the next step runs.
+    /// What happens after an error that is not retried: `"stop"`, the default, ends the process,
+    /// and `"continue"` runs the next step.
     on_error: Option<OnError>,
-    /// Whether the client may stop waiting for the result; see `bounds.cancels`.
+    /// Whether the process may stop waiting for the result, as after a timeout in the client. The
+    /// server still finishes the statement. `bounds.cancels` limits how often this happens.
     cancel: Option<bool>,
 }
 
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct Never {
-    /// The name, unique in the case.
+    /// The name of the property, which must differ from those of the other properties.
     name: String,
     /// A query on the committed state that must never return a row.
     sql: Option<Sql>,
-    /// An expression that is evaluated after a step, such as `"take.affected == 1"`.
+    /// An expression that is evaluated after a step, such as `"take.affected == 1"`. The event
+    /// occurs each time that it is true.
     event: Option<String>,
-    /// Instead of `event`: a line that a program reports, with `*` for any word.
+    /// Instead of `event`: a pattern, such as `"job * handled"`, for a line that a program writes
+    /// to the file that `ROWLOCK_EVENT_FILE` names. `*` stands for any word.
     report: Option<String>,
     /// The number of times that the event may occur per run. The default is 0.
     at_most: Option<Count>,
     /// An expression. Events are counted separately for each of its values.
     per: Option<String>,
-    /// An event that leaves the critical section that `event` enters.
+    /// Makes this a check of mutual exclusion. A process enters a critical section when `event` is
+    /// true, and leaves it when this expression is true. At most `at_most` processes may be inside
+    /// at once.
     until: Option<String>,
 }
 
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct AtEnd {
-    /// The name, unique in the case.
+    /// The name of the property, which must differ from those of the other properties.
     name: String,
-    /// A query that must return no row at the end of every complete run.
+    /// A query that must return no row once every process has finished or crashed.
     sql: Option<Sql>,
-    /// An expression that is evaluated after a step, such as `"take.affected == 1"`.
+    /// An expression that is evaluated after a step, such as `"take.affected == 1"`. The event
+    /// occurs each time that it is true.
     event: Option<String>,
-    /// Instead of `event`: a line that a program reports, with `*` for any word.
+    /// Instead of `event`: a pattern, such as `"job * handled"`, for a line that a program writes
+    /// to the file that `ROWLOCK_EVENT_FILE` names. `*` stands for any word.
     report: Option<String>,
     /// The number of times that the event must occur per run.
     at_least: Option<Count>,
@@ -340,13 +399,14 @@ struct AtEnd {
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct Sometimes {
-    /// The name, unique in the case.
+    /// The name of the property, which must differ from those of the other properties.
     name: String,
-    /// A query that must return a row at least once in the exploration.
+    /// A query that must return a row at some point in at least one run.
     sql: Option<Sql>,
-    /// An expression that must be true after a step at least once in the exploration.
+    /// An expression that must be true after some step in at least one run.
     event: Option<String>,
-    /// Instead of `event`: a line that a program reports, with `*` for any word.
+    /// Instead of `event`: a pattern, such as `"job * handled"`, for a line that a program writes
+    /// to the file that `ROWLOCK_EVENT_FILE` names. `*` stands for any word.
     report: Option<String>,
 }
 
@@ -366,9 +426,11 @@ struct Pinned {
     name: String,
     /// The actions, separated by whitespace, such as `"worker-1:look worker-2:look"`.
     schedule: String,
-    /// The outcome of each action, by `database` or `database/level`.
+    /// The expected outcomes, one for each action of `schedule`, such as `"ok"`, `"1 affected"` or
+    /// `"waits"`. Each key is a database, optionally with an isolation level, as in `"postgres/read
+    /// committed"`.
     outcome: BTreeMap<String, Vec<String>>,
-    /// Overrides the granularity of the case.
+    /// Overrides the `granularity` of the scenario for this schedule.
     granularity: Option<Granularity>,
     /// Steps to use instead of the scenario's processes.
     step: Option<Vec<PinnedStep>>,
@@ -384,15 +446,17 @@ struct Pinned {
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct PinnedStep {
-    /// The label of the process.
+    /// The name of the process that runs this step, such as `"A"`.
     process: String,
-    /// The name of the step. The default is the label and a number: `A1`, `A2`, and so on.
+    /// The name of the step. The default is the name of the process and a number: `A1`, `A2`, and
+    /// so on.
     name: Option<String>,
-    /// Sends one statement, without bindings.
+    /// Sends one statement. It cannot refer to results with `:step.column`.
     sql: Option<Sql>,
     /// Sends a script as one multi-statement query.
     batch: Option<Sql>,
-    /// Describes application work outside the database.
+    /// A description of work that the process does outside the database. Nothing is executed, but
+    /// other processes can run before and after this step.
     app: Option<String>,
     /// Closes the session.
     close: Option<True>,

@@ -70,13 +70,15 @@ impl Live {
         let is_server = |process: &Process| !process.http_requests().is_empty();
         let has_workers = processes.iter().any(is_program) && !processes.iter().any(is_server);
         if self.is_requested() && !processes.is_empty() && !has_workers {
-            let message = "jobs and episodes are for programs that get no HTTP requests";
+            let message = "`enqueue`, `enqueue_command` and `episodes` are for background \
+                workers, so a process must have a `command`, and none may have a `request`";
             reader.problem(span, message);
         }
         for property in properties {
             let message = match &property.test {
                 Test::Event(test) if test.job_pattern.is_some() && self.enqueue.is_none() => {
-                    "`{n}` stands for the number of an enqueued job, but no job is enqueued"
+                    "`{n}` stands for the number of an enqueued job, but no job is enqueued; add \
+                     jobs with `enqueue` or --enqueue"
                 }
                 Test::Sql(sql) if self.enqueue.is_some() && sql.text.contains(JOB_PLACEHOLDER) => {
                     "a query cannot use `{n}`; let it return the offending rows of all jobs"

@@ -174,10 +174,13 @@ impl Case {
         property: &rowlock_model::Property,
     ) -> Option<&'static str> {
         let mut at_end = self.properties.iter().filter(|p| p.when == When::AtEnd);
-        at_end.any(|stated| property.is_stated_as(&stated.name)).then_some(
-            "the workers stopped when they were idle, so work that only a later poll would do stays \
-             undone; to check that every job is done in the end, enqueue the jobs in the live mode",
-        )
+        at_end
+            .any(|stated| property.is_stated_as(&stated.name))
+            .then_some(
+                "the workers stopped when they were idle, so work that only a later poll would do \
+                 stays undone; to check that every job is done in the end, add the jobs with \
+                 `enqueue` or --enqueue, which keeps the workers running",
+            )
     }
 
     /// Creates a case without processes or properties, in which every option has its default.

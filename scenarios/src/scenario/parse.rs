@@ -346,7 +346,13 @@ fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     for text in table.texts(reader, "guarantees").unwrap_or_default() {
         match Guarantee::parse_list(&text.text) {
             Ok(list) if list.iter().all(|guarantee| found.contains(guarantee)) => {
-                reader.problem(text.span, format!("`{}` is redundant", text.text));
+                reader.problem(
+                    text.span,
+                    format!(
+                        "`{}` is redundant: earlier entries already include it",
+                        text.text
+                    ),
+                );
             }
             Ok(list) => found.extend(list),
             Err(message) => reader.problem(text.span, message),
@@ -417,8 +423,8 @@ fn check_time_bounds(
     } else {
         let has_step_bounds = bounds.clock != default.clock || bounds.sleeps != default.sleeps;
         (has_step_bounds && processes.iter().all(is_program)).then_some(
-            "`clock` and `sleeps` apply only to steps; for a `command`, time passes by default, \
-             within `delays` and `max_delay`",
+            "`clock` and `sleeps` apply only to steps; remove them, because time already passes \
+             for a `command`, as far as `delays` and `max_delay` allow",
         )
     };
     if let Some(message) = message.filter(|_| !processes.is_empty()) {
@@ -448,8 +454,8 @@ fn check_external(
     };
     if let Some(process) = processes.iter().find(has_events) {
         let message = format!(
-            "a property counts events of `{}`, but an external program has no named steps; use \
-             `report` or a query, or name the processes that it applies to",
+            "the `event` of a property also applies to `{}`, but an external program has no named \
+             steps; use `report` or a query instead",
             process.group
         );
         reader.problem(table.span.clone(), message);

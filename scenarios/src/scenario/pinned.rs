@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rowlock_model::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use super::parse::{Selector, granularity};
-use super::process::{Context, check_isolation, check_statement, is_label};
+use super::process::{Context, LABEL_HELP, check_isolation, check_statement, is_label};
 use super::reader::{Reader, Table};
 use super::{Body, Process, Program, Step, StepAction};
 use crate::binding::BoundStatement;
@@ -57,7 +57,8 @@ pub(super) fn pinned(
         let span = schedule.as_ref().map_or(0..0, |s| s.span.clone());
         reader.problem(
             span,
-            "a pinned schedule cannot refer to Rust actors or external programs",
+            "a pinned schedule cannot refer to Rust actors or external programs; give it steps of \
+             its own with `[[pinned.step]]`",
         );
         return None;
     }
@@ -138,7 +139,7 @@ pub(super) fn observers(
         if !is_label(&name.text) {
             reader.problem(
                 name.span,
-                format!("`{}` is not a valid observer name", name.text),
+                format!("`{}` is not a valid observer name: {LABEL_HELP}", name.text),
             );
         } else if found.iter().any(|candidate| candidate.name == name.text) {
             reader.problem(
@@ -301,7 +302,10 @@ fn step(
     };
     let process = process?;
     if !is_label(&process.text) {
-        let message = format!("`{}` is not a valid process name", process.text);
+        let message = format!(
+            "`{}` is not a valid process name: {LABEL_HELP}",
+            process.text
+        );
         reader.problem(process.span.clone(), message);
     }
     let name_span = name.as_ref().map_or(span, |name| name.span.clone());
@@ -310,7 +314,10 @@ fn step(
     {
         reader.problem(
             name_span.clone(),
-            format!("`{}` is not a valid step name", name.text),
+            format!(
+                "`{}` is not a valid step name: remove spaces and any of `:!/+;`",
+                name.text
+            ),
         );
     }
     let name = name.map_or("".into(), |name| name.text);

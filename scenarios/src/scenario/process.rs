@@ -87,7 +87,10 @@ pub(super) fn processes(
 /// Reports an invalid process name.
 pub(super) fn check_label(name: &str, span: Range<usize>, reader: &mut Reader) {
     if !is_label(name) {
-        reader.problem(span, format!("`{name}` is not a valid process name"));
+        reader.problem(
+            span,
+            format!("`{name}` is not a valid process name: {LABEL_HELP}"),
+        );
     }
 }
 
@@ -401,7 +404,8 @@ impl Scope {
         }
         let receives = matches!(&action, Some(StepAction::Client(client)) if client.uses_session());
         if !sends && !receives && action.is_some() && table.has("retry_statement") {
-            let message = "`retry_statement` requires a step that uses a session, and so can fail";
+            let message = "`retry_statement` requires a step that can fail: one with `sql`, \
+                `batch` or `wait_for = \"notification\"`";
             reader.problem(table.key_span("retry_statement"), message);
         }
         let (retry_statement, attempts) = statement_retries(&mut table, reader);
@@ -496,7 +500,8 @@ impl Scope {
         }
         if let Some(batch) = batch {
             for binding in find_bindings(&batch.text, database) {
-                let message = "bindings are not allowed in a `batch`";
+                let message = "bindings such as `:name` are not allowed in a `batch`; send this \
+                    statement in a step with `sql`";
                 reader.problem(batch.locate(binding), message);
             }
             return Some(StepAction::Batch(batch));

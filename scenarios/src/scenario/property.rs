@@ -165,7 +165,8 @@ pub(super) fn add_property(
 pub(super) fn query_test(sql: Text, database: Dialect, reader: &mut Reader) -> Test {
     check_statement(&sql, database, reader);
     for binding in find_bindings(&sql.text, database) {
-        let message = "a property query can only use bindings together with an `event`";
+        let message = "the query of a property can use a binding such as `:name` only if the \
+            property also has an `event`";
         reader.problem(sql.locate(binding), message);
     }
     Test::Sql(sql)
@@ -222,7 +223,10 @@ fn event_test(
         at_most = table.integer(reader, "at_most", counts.clone());
         per = table.text(reader, "per");
         if let Some(per) = per.as_ref().filter(|_| job.is_some()) {
-            reader.problem(per.span.clone(), "a `report` with `{n}` is counted per job");
+            reader.problem(
+                per.span.clone(),
+                "a `report` with `{n}` is already counted per job; remove `per`",
+            );
         }
     }
     let per = job.or(per);
@@ -241,7 +245,8 @@ fn event_test(
         When::Sometimes => {}
     }
     if until.is_some() && (per.is_some() || query.is_some()) {
-        let message = "`until` cannot be combined with `per` or `sql`, because it counts processes";
+        let message = "`until` cannot be combined with `per` or `sql`, because it limits how many \
+            processes are between `event` and `until` at the same time";
         reader.problem(until_span, message);
     }
     let texts = EventSource {
@@ -401,7 +406,8 @@ impl References {
             }
         }
         if problems.len() == before {
-            let message = "no single process defines all the names used in this event";
+            let message = "no single process defines all the names used in this event; an event \
+                can use the steps and variables of only one process";
             problems.push(Problem::new(text.span.clone(), message));
         }
     }

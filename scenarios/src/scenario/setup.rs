@@ -51,7 +51,9 @@ pub(super) fn read(
     let has_steps = table.has("setup_step");
     for key in ["setup_command", "setup_file", "setup"] {
         if has_steps && table.has(key) {
-            let message = format!("`{key}` cannot be combined with `setup_step`; make it a step");
+            let message = format!(
+                "`{key}` cannot be combined with `setup_step`; move it into a `[[setup_step]]`"
+            );
             reader.problem(table.key_span(key), message);
         }
     }

@@ -35,7 +35,8 @@ pub(super) fn expand(document: &mut DeTable<'_>, reader: &mut Reader) {
             continue;
         }
         let Some(mut processes) = inherited.clone() else {
-            let message = "the top level has no process whose steps could be changed";
+            let message =
+                "this variant changes steps, but the top level of the file has no `[[process]]`";
             reader.problem(key.span(), message);
             continue;
         };
@@ -233,8 +234,10 @@ fn apply<'i>(
             let own = process.values().find_map(|value| find_word(value, step));
             let found = own.or_else(|| properties.iter().find_map(|value| find_word(value, step)));
             if let Some(span) = found {
-                let message =
-                    format!("a variant renumbers `{step}` of `{name}`; give that step a name");
+                let message = format!(
+                    "this uses the default name `{step}` of a step of `{name}`, but a variant \
+                     changes the numbers of the steps; give that step a `name`"
+                );
                 reader.problem(span, message);
             }
         }

@@ -87,7 +87,10 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
             .iter()
             .any(|n| *n >= file.schedule.events.len())
     {
-        return Err(Problem::new(line, "event number is out of range"));
+        return Err(Problem::new(
+            line,
+            "`matters` has a number that is greater than the number of events",
+        ));
     }
     Ok(file)
 }
@@ -718,7 +721,10 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
 }
 
 fn unknown_actor(actor: &str, kind: &str, mark: &str) -> ParseMessage {
-    format!("`{actor}` is not a declared process; specify the {kind} number with `{mark}`")
+    format!(
+        "`{actor}` is not a declared process; add a `process` header for it, or specify the \
+         {kind} number with `{mark}`"
+    )
 }
 
 /// Parses a step name if one comes next.

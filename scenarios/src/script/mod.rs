@@ -316,7 +316,11 @@ impl Script {
                     skipped += 1 + step.when_text.as_ref().map_or(0, |text| text.len() / 64);
                     if skipped > SKIPPED_MAX {
                         return Err(EvalError {
-                            message: "the process repeats without running any step".to_owned(),
+                            message:
+                                "the process repeats without running any step, because all are \
+                                 skipped; check their `when` conditions, or end the loop with \
+                                 `until`"
+                                    .to_owned(),
                             span: step.span.clone(),
                         });
                     }

@@ -127,7 +127,8 @@ fn numbered_order(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
     numbered.sort();
     match (numbered.first(), nested.is_empty()) {
         (Some((_, path)), false) => {
-            let message = "cannot be ordered among the migrations that have their own directories";
+            let message = "this migration is a plain file, but others have their own directories, \
+                so their order is unknown; name the files one by one instead of the directory";
             Err(LoadError::new(path, message))
         }
         (Some(_), true) => Ok(numbered.into_iter().map(|(_, path)| path.clone()).collect()),

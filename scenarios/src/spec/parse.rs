@@ -378,8 +378,7 @@ fn check_interleavings(spec: &Spec) -> Result<(), Problem> {
     for ((id, step), steps) in spec.steps().zip(1..) {
         count = count * steps / (id.index + 1);
         if count * steps > INTERLEAVED_STEPS_MAX {
-            let message =
-                "the spec lists no permutation, and its steps have too many interleavings";
+            let message = "the spec lists no permutation, and its steps can run in too many orders";
             let help = "list the permutations, or explore all of them with `rowlock check`";
             return Err(Problem::new(step.span.clone(), message).help(help));
         }

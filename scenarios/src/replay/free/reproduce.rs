@@ -92,7 +92,8 @@ pub fn reproduce(
         }
     };
     if pooler > 0 {
-        let reason = "processes cannot run freely behind a pooler";
+        let reason = "the server cannot be made to follow the saved order, and behind a pooler \
+            Rowlock cannot try random orders instead";
         return Err(ReplayError::CannotForce(reason.to_owned()));
     }
     let setup: Vec<String> = setup.map(str::to_owned).into_iter().collect();
