@@ -47,8 +47,8 @@ pub(crate) static STOPPED_CLOCK: KnownDifference = KnownDifference {
         times between two clock advances. After that, `stored_at < now()` is false for new rows. \
         The clock of external programs does not stop.",
     condition: "it stores the time after those ticks are used up, even in the setup",
-    note: "can store the time so often that the clock stops; later statements then see the same \
-        `now()`",
+    note: "can store the time so often that the simulated clock stops; later statements then see \
+        the same `now()`, unlike on a real server",
     can_cause_false_alarm: false,
 };
 
@@ -58,8 +58,8 @@ pub(crate) static LOCKS_AFTER_ERROR: KnownDifference = KnownDifference {
         the server they remain for an instant.",
     condition: "it locks rows with `NOWAIT` or `SKIP LOCKED`, and an update of that table fails \
         with a unique violation",
-    note: "may meet the lock of an UPDATE that is about to fail on a real server, which is not \
-        checked",
+    note: "may, on a real server, find a row still locked by an UPDATE that is about to fail, \
+        which is not checked",
     can_cause_false_alarm: false,
 };
 

@@ -134,7 +134,10 @@ impl MySql {
             && !old.auto_increment
             && (value.is_null() || (*value == Value::Int(0) && !keeps_zero))
         {
-            return Err(unsupported_change(new, "numbers rows that have NULL or 0"));
+            return Err(unsupported_change(
+                new,
+                "replaces NULL or 0 with an AUTO_INCREMENT value",
+            ));
         }
         if value.is_null() {
             return self.convert_null(conversion, new, number, warnings);

@@ -112,7 +112,7 @@ impl crate::Store {
             return Ok(());
         }
         Err(DbError::unsupported(
-            "a function statement for which the role may lack privileges",
+            "a statement in a function for which the role may lack privileges",
             None,
         ))
     }
