@@ -536,9 +536,8 @@ impl RaceAttempt<'_> {
                 checker.add_outcome(selected, outcome, None, elapsed, &mut details);
                 checker.add_advice(selected.case, &mut details);
                 if let Some(fixes) = &mut details.fixes {
-                    fixes.is_postponed = self.assignment.is_brief
-                        && !violation.is_for_review()
-                        && !occurrence.assumes_caller;
+                    fixes.is_postponed =
+                        self.assignment.is_brief && can_try_fixes(violation, &occurrence);
                 }
                 // A search on a real server has already reproduced each of its violations, so they
                 // count as confirmed.
@@ -575,11 +574,8 @@ impl RaceAttempt<'_> {
             .iter_mut()
             .zip(reported(self.spec, found))
         {
-            // If the race depends on the function's caller, the lock belongs in that caller. A
-            // trial could only add it to the query with which the scan itself loads the arguments.
             let is_wanted = occurrence.is_new_error()
-                && !occurrence.assumes_caller
-                && !violation.is_for_review()
+                && can_try_fixes(violation, occurrence)
                 && lock(self.context.results).wants_fixes(position, self.spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
@@ -599,6 +595,14 @@ impl RaceAttempt<'_> {
             }
         }
     }
+}
+
+/// Returns whether a finding is of a kind for which the scan tries fixes. It tries none for a result
+/// that is only for review. Nor does it if the race depends on the function's caller, because the
+/// lock then belongs in that caller, and a trial could only add it to the query with which the scan
+/// itself loads the arguments.
+fn can_try_fixes(violation: &Violation, occurrence: &Occurrence) -> bool {
+    !violation.is_for_review() && !occurrence.assumes_caller
 }
 
 /// Returns the violations of a search that the scan reports. It drops those in which only a page
