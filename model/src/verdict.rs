@@ -194,8 +194,6 @@ pub struct Counts {
     /// of them only by exchanging independent statements or identical programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<u64>,
-    /// Unused: no search adds an entry to this map, so it is always empty.
-    pub marks: BTreeMap<String, u64>,
     /// The numbers of jobs, events and faults, if workers that never exit were checked in the [live
     /// mode](crate::live).
     #[serde(default, skip_serializing_if = "Option::is_none")]
