@@ -29,7 +29,7 @@ function findBinary() {
   const override = process.env.ROWLOCK_BIN;
   if (override) {
     const directories = override.includes("/") ? [""] : (process.env.PATH ?? "").split(path.delimiter);
-    // Under `npx`, the first `rowlock` on the PATH is the launcher, which would start itself forever.
+    // Under `npx`, the first `rowlock` on the PATH is cli.js, which would start itself forever.
     const found = directories
       .map((directory) => path.resolve(directory, override))
       .find((file) => isExecutable(file) && fs.realpathSync(file) !== path.join(__dirname, "cli.js"));

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// Runs the `rowlock` executable, and ends as it does.
+// Runs the `rowlock` executable, and ends with the same exit code or signal.
 "use strict";
 
 const { spawn } = require("node:child_process");
@@ -17,7 +17,11 @@ function fail(error) {
   process.exit(ENVIRONMENT);
 }
 
-/** Returns how the user's shell can run Rowlock. npx and npm scripts add node_modules/.bin to its PATH. */
+/**
+ * Returns `rowlock` or `npx rowlock`, whichever works in the user's shell, for the commands that a
+ * report suggests. A `rowlock` in node_modules/.bin does not count, because only npx and npm
+ * scripts add that directory to the PATH.
+ */
 function shellCommand() {
   const directories = (process.env.PATH ?? "").split(delimiter);
   const found = directories.find((directory) => existsSync(join(directory, "rowlock")));
@@ -26,7 +30,8 @@ function shellCommand() {
 
 let child;
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
-  // A terminal sends Ctrl-C to the executable too, and a second one would end it without a report.
+  // Signals are forwarded, except for Ctrl-C in a terminal, which the executable receives itself. A
+  // second SIGINT would end it without a report.
   const isShared = signal === "SIGINT" && [0, 1, 2].some(isatty);
   process.on(signal, () => isShared || child.kill(signal));
 }
@@ -38,7 +43,8 @@ try {
 }
 child.on("error", fail);
 child.on("exit", (code, signal) => {
-  // The number is for a signal that Node.js ignores, such as SIGPIPE.
+  // If a signal has ended the executable, it is raised again below. The exit code 128 + N is the
+  // fallback for a signal that Node.js ignores, such as SIGPIPE.
   process.exitCode = code ?? 128 + constants.signals[signal];
   if (signal) {
     process.removeAllListeners(signal);

@@ -6,7 +6,10 @@ export interface Request {
   method: string;
   /** The path and the query, percent-encoded. */
   path: string;
-  /** An object or array is sent as JSON. So is a string that starts with `{` or `[`; any other is a form. */
+  /**
+   * An object or array is sent as JSON, and so is a string that starts with `{` or `[`. Any other
+   * string is sent as a URL-encoded form.
+   */
   body?: string | object;
 }
 
@@ -14,22 +17,25 @@ export interface Request {
 export interface Options {
   /** The program: an executable and its arguments, or a string for the shell. It gets `DATABASE_URL`. */
   command: string | readonly string[];
-  /** The number of instances, or of copies of each request. The default is 2, or 1 for several requests. */
+  /**
+   * How many instances of the program run at once or, with `requests`, how often each request is
+   * sent. The default is 2, or 1 if there are several requests.
+   */
   count?: number;
-  /** Accepts an unsuccessful exit, or from a server a status of 500 or above. */
+  /** Lets the program exit with a nonzero status, or respond with a status of 500 or above. */
   mayFail?: boolean;
   /** The services that the program may use, each as `HOST:PORT` or a URL. */
   allowServices?: Many<string>;
-  /** Further services that it may use, and that do not affect the result. */
+  /** Further services that the program may use, and that you declare not to affect the result. */
   ignoreServices?: Many<string>;
-  /** Lets it connect to addresses other than Rowlock's, which include your own databases. */
+  /** Lets the program connect to addresses other than Rowlock's, including your own databases. */
   allowNetwork?: boolean;
 
   /** The requests to send concurrently. The program must listen on the port in `PORT`. */
   requests?: Many<Request>;
   /** The headers of every request. */
   headers?: Readonly<Record<string, string>>;
-  /** Sends all requests to one server. By default, each goes to a replica of its own. */
+  /** Sends all requests to one server. By default, each goes to a separate instance. */
   singleServer?: boolean;
 
   /** A shell command that runs once before `setup`, typically the migrations. */
@@ -39,31 +45,54 @@ export interface Options {
   /** SQL that runs after `setup`. */
   rows?: Many<string>;
 
-  /** SQL that adds job `{n}` for workers that never exit. It selects the live mode. */
+  /**
+   * SQL that adds a job to a queue. `{n}` in it is replaced by the job's number. This selects the
+   * live mode, for workers that never exit: Rowlock keeps them running, gives them jobs, and tries
+   * random orders and faults instead of all orders.
+   */
   enqueue?: string;
   /**
-   * A shell command that does so instead. It keeps running, and reads the number of each job as a line of
-   * its standard input. If it contains `{n}`, it starts once for each job, which is slower.
+   * A shell command that adds jobs for workers that never exit, as an alternative to `enqueue`. It
+   * keeps running, and reads the number of each job as a line of its standard input. If it contains
+   * `{n}`, it gets the number there instead and starts once for each job, which is slower.
    */
   enqueueCommand?: string;
-  /** The number of episodes of the live mode, which it selects. The default is 200. */
+  /**
+   * How many random trials to run on workers that never exit. Each has a few jobs and at most one
+   * fault. The default is 200. Like `enqueue`, this selects random orders instead of all.
+   */
   episodes?: number;
-  /** The seed of the live mode and of the program's random choices. The default is 1. */
+  /**
+   * The seed of the program's random numbers, and of the orders that are tried on workers that
+   * never exit. The default is 1.
+   */
   seed?: number;
 
   /** Queries that must return no row in any committed state. */
   never?: Many<string>;
   /** Queries that must return no row once all instances have finished or crashed. */
   atEnd?: Many<string>;
-  /** Events that must never be reported. `*` stands for any word. */
+  /**
+   * Patterns of events that the program must never report. An event is a line that it writes to the
+   * path in `ROWLOCK_EVENT_FILE`. In a pattern, `*` matches any word.
+   */
   neverReports?: Many<string>;
-  /** Events of which none may be reported twice, such as `job * handled`. */
+  /**
+   * Patterns such as `job * handled`. The program must not write the same matching line twice to
+   * the path in `ROWLOCK_EVENT_FILE`.
+   */
   atMostOnce?: Many<string>;
-  /** Events that must have been reported by the end. In the live mode, `job {n} handled` applies to each job. */
+  /**
+   * Patterns of lines that the program must have written to the path in `ROWLOCK_EVENT_FILE` by the
+   * end. With `enqueue`, a pattern such as `job {n} handled` applies to each job.
+   */
   atLeastOnce?: Many<string>;
   /** Built-in checks, such as `no race`, `no deadlock` and `no leak`. `no race` and `no leak` apply if nothing else is checked. */
   guarantees?: Many<string>;
-  /** Tables or columns, as `account.last_login`, to leave out of the check `no race`. */
+  /**
+   * Tables, or columns such as `account.last_login`, to exclude from the check `no race`. That
+   * check compares the rows after each run with those from running the instances one after another.
+   */
   ignore?: Many<string>;
 
   /** Connects the program through a transaction pooler that has this many connections to PostgreSQL. */
@@ -71,33 +100,40 @@ export interface Options {
 
   /** How many instances may crash in each run. */
   crashes?: number;
-  /** How many sessions the server may terminate in each run, while their instances keep running. */
+  /** How many connections the database may terminate in each run. The program keeps running. */
   kills?: number;
   /** How many connections may be dropped in each run. */
   drops?: number;
-  /** How many replies may overtake others, or instances pause, in each run. */
+  /**
+   * How many delays each run may have. A delay is a pause of an instance of the program, or a reply
+   * that is late, so that a timeout fires or the reply to a later statement arrives first.
+   */
   delays?: number;
-  /** The longest pause of an instance. The default is one hour. */
+  /** The longest pause of an instance of the program, in seconds. The default is one hour. */
   maxDelay?: number;
 
   /** The default isolation level, such as `repeatable read`. */
   isolation?: string;
   /**
-   * Another simulator (`sim:mysql`), a temporary real server (`postgres`), or the URL of a disposable database.
-   * With `sqlite`, the instances share a temporary file, whose path is in `DATABASE_PATH`.
+   * The database to use instead of the simulated PostgreSQL: another simulator (`sim:mysql`), a
+   * temporary real server (`postgres`), or the URL of a disposable database. With `sqlite`, the
+   * instances share a temporary file, whose path is in `DATABASE_PATH`.
    */
   on?: string;
   /** Reruns any counterexample on a temporary real server. */
   confirm?: boolean;
-  /** Limits the search, which then has the verdict `incomplete`. */
+  /** The time limit in seconds. A search that reaches it has the verdict `incomplete`. */
   maxTime?: number;
   /** The file of the accepted findings. The default is `rowlock-baseline.txt`, if it exists. */
   baseline?: string | URL;
   /** Accepts all findings, by adding them to the baseline. */
   updateBaseline?: boolean;
-  /** The findings that fail `assertHolds`: only violations, or by default all. */
+  /**
+   * Which findings fail `assertHolds`. With `violated`, only violations do. With `error`, the
+   * default, so do those with the verdict `review`, which may be harmless.
+   */
   failOn?: "violated" | "error";
-  /** The file for the HTML report. By default, that of a finding is kept in the temporary directory. */
+  /** The file for the HTML report. By default, a temporary file is kept if there is a finding. */
   html?: string | URL;
   /** Further arguments of `rowlock run`. */
   options?: readonly string[];
@@ -111,33 +147,47 @@ export interface Options {
 }
 
 /**
- * `review` means that a run differs from the serial ones, which may be harmless.
- * `no-violation` means that the live mode found none in the episodes that it ran.
+ * The outcome of a check.
+ *
+ * `review` means that some run ends differently from running the instances one after another, which
+ * may be harmless. `no-violation` means that a random sample of orders had no violation, which is
+ * the best result for workers that never exit. `vacuous` means that the check has proved nothing,
+ * for example because the instances never conflicted.
  */
 export type Verdict = "holds" | "no-violation" | "violated" | "review" | "vacuous" | "incomplete" | "unsupported";
 
 /** The result of a check. */
 export interface Result {
   verdict: Verdict;
-  /** Whether it is `holds`, `no-violation`, or a `review` that `failOn` lets pass. */
+  /** Whether the verdict is `holds`, `no-violation`, or a `review` that `failOn` lets pass. */
   passes: boolean;
-  /** The kind of the finding of a built-in check, such as `twice` or `differs`. */
+  /** The category of the problem that a built-in check found, such as `twice` for repeated work. */
   kind: string | undefined;
-  /** What that finding concerns, such as `account.balance` or `response:status`. */
+  /**
+   * What is wrong in the finding of a built-in check: tables, columns such as `account.balance`, or
+   * parts of the output such as `response:status`.
+   */
   subjects: string[];
-  /** The findings that the baseline accepts, each as a line of a baseline. */
+  /** The findings that do not fail because the baseline file lists them, as lines of that file. */
   accepted: string[];
   /** The name of the violated property. */
   property: string | undefined;
   /** How the property was violated, or why the result is inconclusive. */
   detail: string | undefined;
-  /** With `confirm`: `confirmed`, `same result` for a review, or another answer. */
+  /**
+   * With `confirm`, the outcome of replaying a finding on a real server. If the server shows the
+   * finding too, it is `confirmed`, or `same result` for the verdict `review`, or `reproduced` if
+   * the exact order of statements could not be forced.
+   */
   confirmation: string | undefined;
   /** How many times the program was started. Not counted on a real server. */
   programRuns: number | undefined;
   /** The size of the search: `states`, `transitions`, `statements`, `waits` and others. */
   counts: Record<string, number>;
-  /** What the live mode exercised: `episodes`, `jobs`, `crashes`, `pauses` and others. */
+  /**
+   * For workers that never exit, the counts of what the random trials have exercised: `episodes`
+   * (the trials), `jobs`, `crashes`, `pauses` and others.
+   */
   live: Record<string, number> | undefined;
   /** Remarks about what the check did not cover. */
   notes: string[];
@@ -156,7 +206,10 @@ export function check(options: Options): Promise<Result>;
 /** Fails with the report unless the result `passes` after an exhaustive search. */
 export function assertHolds(options: Options): Promise<Result>;
 
-/** Like `assertHolds`, but also accepts the weaker verdict of the live mode. */
+/**
+ * Like `assertHolds`, but also accepts the verdict `no-violation`. Workers that never exit get that
+ * weaker verdict, since only random orders are tried on them.
+ */
 export function assertNoViolation(options: Options): Promise<Result>;
 
 /**
@@ -167,6 +220,7 @@ export function assertViolated(options: Options, name?: string): Promise<Result>
 
 /**
  * Fails with the report unless the verdict is `review`, and the finding is of this `kind` if one is given.
+ * That verdict means that some run ends differently from running the instances one after another.
  * With `confirm`, the real server must give the same result.
  */
 export function assertReview(options: Options, kind?: string): Promise<Result>;

@@ -33,7 +33,7 @@ const filePath = (file) => (typeof file === "string" ? file : fileURLToPath(file
 function request({ method, path, body = "", ...others }) {
   const [other] = Object.keys(others);
   if (other) throw new TypeError(`a request has no key ${other}; it has method, path and body`);
-  // The command would take the rest of the path for the body.
+  // `--request` splits its value at spaces, so the rest of such a path would become the body.
   if (/\s/.test(path)) throw new TypeError("the path of a request must be percent-encoded");
   return `${method} ${path} ${typeof body === "string" ? body : JSON.stringify(body)}`;
 }
@@ -79,12 +79,13 @@ const ARGUMENTS = {
 };
 
 function toArguments([name, value]) {
-  // A misspelled property would otherwise go unchecked, and the test would pass.
+  // If a misspelled option such as `nevr` were ignored, its query would not be checked, and the
+  // test would pass.
   if (!Object.hasOwn(ARGUMENTS, name)) throw new TypeError(`there is no option ${name}`);
   return value === undefined ? [] : ARGUMENTS[name](value);
 }
 
-// The errors of `execFile` quote the arguments, which may hold credentials.
+// This uses `spawn`, because the errors of `execFile` quote the arguments, which may be secret.
 function execute(words, { cwd, env, signal }) {
   return new Promise((resolve, reject) => {
     const child = spawn(findBinary(), words, {
@@ -104,7 +105,10 @@ function execute(words, { cwd, env, signal }) {
   });
 }
 
-/** Returns the JSON objects that the command printed for one case, by type. */
+/**
+ * Parses the JSON lines that `rowlock run` has printed, and returns them by their `type`. Throws if
+ * they have results for several databases or isolation levels.
+ */
 function parseObjects(stdout) {
   const objects = {};
   for (const line of stdout.split("\n").filter(Boolean)) {
@@ -194,7 +198,8 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   }
 }
 
-// For an `AssertionError`, Jest would add a comparison of `undefined` with `undefined`.
+// This throws a plain `Error`. For an `AssertionError`, Jest would also print its expected and
+// actual values, which are both `undefined`.
 function fail(problem, result) {
   throw new Error(`${problem}\n\n${result.report}`);
 }

@@ -2,8 +2,9 @@
 //
 // Usage: node npm/pack.js VERSION DIRECTORY TARGET=EXECUTABLE...
 //
-// The version and the dependencies on the platforms are added here, so that package.json does not
-// repeat Cargo.toml. It is private, so that it cannot be published without them.
+// The version and the dependencies on the platforms' packages are added here, so that package.json
+// does not repeat Cargo.toml. The checked-in package.json is marked as private, so that it cannot
+// be published without them.
 "use strict";
 
 const { execFileSync } = require("node:child_process");
@@ -17,7 +18,10 @@ const [version, directory, ...executables] = process.argv.slice(2);
 const { GITHUB_SERVER_URL: server, GITHUB_REPOSITORY: name } = process.env;
 const repository = server && name ? { type: "git", url: `git+${server}/${name}.git` } : undefined;
 
-/** Packs a manifest with the licenses and whatever `fill` copies into the directory that it gets. */
+/**
+ * Runs `npm pack` on a temporary directory that has `manifest` as its package.json, the licenses,
+ * and the files that `fill` copies into it.
+ */
 function pack(manifest, fill) {
   const root = fs.mkdtempSync(path.join(tmpdir(), "rowlock-npm-"));
   try {
@@ -56,7 +60,7 @@ const filter = (file) => path.basename(file) !== "node_modules";
 pack({ ...source, optionalDependencies }, (root) => {
   fs.cpSync(__dirname, root, { recursive: true, filter });
   if (!repository) return;
-  // The guides are not part of the package.
+  // The guides are not part of the package, so the README links to them in the repository.
   const readme = path.join(root, "README.md");
   fs.writeFileSync(readme, fs.readFileSync(readme, "utf8").replaceAll("](../", `](${server}/${name}/blob/v${version}/`));
 });

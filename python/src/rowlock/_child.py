@@ -1,4 +1,4 @@
-"""What runs in a forked child."""
+"""Runs a user's function in a child process that the fork server has just forked."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,7 @@ class Function:
 
 
 class Child:
-    """One call of a function, for a request to the fork server."""
+    """One call of a function in a forked child, which ``rowlock`` has requested."""
 
     def __init__(
         self,
@@ -61,17 +61,23 @@ class Child:
         self._stderr = stderr
 
     def restrict(self) -> None:
-        """Cuts the new process off from all that it may not change. Nothing may run before this."""
+        """Keeps the new process from changing its parent's files or using its connections.
+
+        It also sets up the standard streams and the environment. It has to run directly after the
+        fork, before any code of the application.
+        """
         request = self._request
         os.setpgid(0, 0)
-        # A collection would copy the parent's pages and finalize the parent's garbage.
+        # A garbage collection of the inherited objects would touch, and so copy, the memory pages
+        # that are shared with the parent. It would also run the finalizers of the parent's garbage.
         gc.freeze()
         signal.set_wakeup_fd(-1)
         os.dup2(self._stdout.fileno(), 1)
         os.dup2(self._stderr.fileno(), 2)
         if "supervisor" in request:
             _confinement.submit(request, self._stderr)
-        # Until now, a filter that was inherited from the fork server may have made `open` fail.
+        # This cannot be done earlier. Until `rowlock` supervises the process, a seccomp filter that
+        # it has inherited from the fork server may make `open` fail.
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         if "view" in request:
             _inherited.make_private(request["view"]["directory"])
@@ -81,7 +87,8 @@ class Child:
         os.environ.update(request["environment"])
         if "TMPDIR" in request["environment"]:
             tempfile.tempdir = request["environment"]["TMPDIR"]
-        # The bytecode would be discarded, or denied.
+        # Writes to files are redirected to temporary copies or denied, so saving bytecode is
+        # useless.
         sys.dont_write_bytecode |= "view" in request
 
     def main(self, hooks: Sequence[Callable[[], object]]) -> NoReturn:
@@ -90,13 +97,15 @@ class Child:
         try:
             _inherited_streams = _redirect_streams()
             if "supervisor" in request:
-                # The fork seeded it before the supervisor could answer.
+                # Python has seeded `random` at the fork, before `rowlock` controlled the system's
+                # source of randomness. Seeding it again makes the numbers reproducible.
                 random.seed()
             if "url" in request:
                 _django.redirect()
                 for hook in hooks:
                     hook()
-            # A hook may use a connection in order to discard it.
+            # A hook may have written to an inherited connection in order to close it, which must
+            # not be reported as a use by the function.
             self._channels.forget_use()
             if "ROWLOCK_STACK_LOGGER" in request["environment"]:
                 _install_stack_logger(request["environment"]["ROWLOCK_STACK_LOGGER"])
@@ -113,7 +122,10 @@ class Child:
 
 
 def _install_stack_logger(directory: str) -> None:
-    """Makes the drivers report from where they are called, up to the frames of this module."""
+    """Makes the database drivers log the call stack of each statement, for the report.
+
+    The logged stacks end at the frames of this module, and so leave out those of the parent.
+    """
     path = os.path.join(directory, "sitecustomize.py")
     with open(path, encoding="utf-8") as file:
         code = compile(file.read(), path, "exec")
@@ -121,7 +133,7 @@ def _install_stack_logger(directory: str) -> None:
 
 
 def _call(function: Function, url: str) -> int:
-    """Returns the exit status that a script would have."""
+    """Calls the function, and returns the exit status that a script with that code would have."""
     try:
         result = function.function(*function.arguments(url))
         if inspect.isawaitable(result):
@@ -148,14 +160,21 @@ async def _await(awaitable: Awaitable[object]) -> None:
 
 
 def _flush_streams() -> None:
-    """Does what `os._exit` omits. The function may have installed streams that have a buffer."""
+    """Flushes standard output and error, which `os._exit` does not do.
+
+    The function may have replaced them by streams that have a buffer.
+    """
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(AttributeError, OSError, ValueError):
             stream.flush()
 
 
 def _redirect_streams() -> tuple[object, ...]:
-    """Returns the previous streams, which would flush the parent's text if they were finalized."""
+    """Points the standard streams and the log handlers at this process's own descriptors.
+
+    Returns the previous streams, which the caller has to keep alive. If they were finalized, they
+    would write out the text that the parent has left in their buffers.
+    """
     inherited = (sys.stdin, sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
     inherited_stdout = (sys.stdout, sys.__stdout__)
     sys.stdin = io.StringIO()

@@ -1,4 +1,8 @@
-"""Hands a forked child over to the supervisor, as ``wire/program/src/fork.rs`` describes."""
+"""Puts a forked child under the control of Rowlock's supervisor.
+
+The supervisor traces the child's system calls, to give it a virtual clock and to keep it away from
+real files and other servers. ``wire/program/src/fork.rs`` describes the protocol.
+"""
 
 import array  # noqa: F401 (`socket.recv_fds` would otherwise import it under the filter)
 import contextlib
@@ -23,7 +27,11 @@ _DESCRIPTORS_MAX = 8
 
 
 def install_filter(instructions: Sequence[int]) -> None:
-    """Makes the system calls that the supervisor checks fail until it has taken over."""
+    """Installs a seccomp filter, which passes certain system calls to a tracing process.
+
+    Those calls fail until Rowlock's supervisor has attached to this process. `instructions` are the
+    bytes of the BPF program.
+    """
     code = ctypes.create_string_buffer(bytes(instructions))
     count = len(instructions) // _INSTRUCTION_BYTES
     program = ctypes.create_string_buffer(struct.pack("HP", count, ctypes.addressof(code)))
@@ -33,10 +41,14 @@ def install_filter(instructions: Sequence[int]) -> None:
 
 
 def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
-    """Waits for the supervisor, and enters the view if the request has one."""
+    """Lets Rowlock's supervisor trace this process, and waits until it has attached.
+
+    If the request has the key ``view``, the process then enters a private view of the file system,
+    in which it changes only copies of the real files.
+    """
     supervisor = request["supervisor"]
     _system_call(_SYS_PRCTL, _PR_SET_DUMPABLE, 1)
-    # Only kernels with the Yama module know this, and only they need it.
+    # This call fails on a kernel without the Yama module, which needs no such permission.
     with contextlib.suppress(OSError):
         _system_call(_SYS_PRCTL, _PR_SET_PTRACER, supervisor["pid"])
     install_filter(supervisor["filter"])
@@ -53,7 +65,8 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
         raise OSError("a library has started a thread in the forked process")
     if request["view"]["overlay"]:
         _join(*entrance)
-        # The children of a fork server have to join other namespaces.
+        # A request without a URL starts another fork server. That has to keep its capabilities,
+        # because its own children need them to join other namespaces.
         if "url" in request and os.geteuid() != 0:
             _drop_capabilities()
     else:
@@ -71,7 +84,8 @@ def _join(user_namespace: int, *others: int) -> None:
     try:
         _system_call(_SYS_SETNS, user_namespace, 0)
     except OSError as error:
-        # The process is in it already. If it is not, the next call fails.
+        # `EINVAL` means that the process is already in this user namespace. If there is another
+        # cause, the next `setns` fails.
         if error.errno != errno.EINVAL:
             raise
     for namespace in others:
@@ -80,7 +94,10 @@ def _join(user_namespace: int, *others: int) -> None:
 
 
 def _drop_capabilities() -> None:
-    """Gives up what joining a user namespace grants, such as the right to ignore permissions."""
+    """Drops the capabilities that joining a user namespace grants.
+
+    With them, the function could ignore file permissions, for example.
+    """
     header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION_3, 0))
     sets = ctypes.create_string_buffer(_CAPABILITY_SETS_BYTES)
     _system_call(_SYS_CAPSET, ctypes.addressof(header), ctypes.addressof(sets))

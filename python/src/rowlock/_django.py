@@ -19,7 +19,8 @@ _VARIABLES = {
     "sqlite": {},
 }
 
-# Finalizing one of the parent's connections or pools could block, or affect the parent.
+# Keeps the connections and pools that a forked child has inherited from being garbage-collected.
+# Closing one could block, or end the parent's database session.
 _inherited: list[object] = []
 
 
@@ -37,7 +38,8 @@ def redirect() -> None:
     connections = _connections()
     if connections is None:
         return
-    # Tests may give a replica the very connection of its primary, which has another alias.
+    # Delete the connections by these aliases, and not by their own `alias` attributes. A test may
+    # have given a replica's alias the connection object of the primary.
     for alias in connections:
         if hasattr(connections._connections, alias):
             _inherited.append(connections[alias])
@@ -90,7 +92,8 @@ def _engine(settings: dict[str, Any], vendor: str) -> str:
     try:
         _wrapper(builtin)
     except import_module("django.core.exceptions").ImproperlyConfigured:
-        # The driver is missing. That matters only to code that uses Django, and this fails on use.
+        # The driver is missing, which matters only if the checked code uses Django's ORM. The dummy
+        # backend raises an error when it is used.
         return "django.db.backends.dummy"
     return builtin
 

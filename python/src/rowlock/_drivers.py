@@ -1,4 +1,4 @@
-"""What Django and SQLAlchemy have in common."""
+"""Helpers for pointing Django and SQLAlchemy at the database of a check."""
 
 import os
 
@@ -25,10 +25,11 @@ SERVER_OPTIONS = (
 
 
 def sqlite_file_for(configured: object, numbers: dict[str, int]) -> str:
-    """Returns the file that replaces a configured SQLite file. The first one is the checked file.
+    """Returns the path of the temporary SQLite file that replaces a configured one.
 
-    Two databases in one file would wait for each other's locks, so each gets a file of its own.
-    `numbers` remembers the files of one framework between calls.
+    The first configured file is replaced by ``DATABASE_PATH``, the file that Rowlock checks. Each
+    further one gets a numbered file beside it, because two databases in one file would wait for
+    each other's locks. `numbers` has the number of each configured file so far, and is updated.
     """
     if str(configured).lstrip("/").startswith(os.environ["DATABASE_PATH"].lstrip("/")):
         return str(configured)
@@ -37,7 +38,10 @@ def sqlite_file_for(configured: object, numbers: dict[str, int]) -> str:
 
 
 def vendor_of(database: str) -> str:
-    """Returns the frameworks' name for a database, given Rowlock's name or a URL."""
+    """Returns "postgresql", "mysql" or "sqlite" for a URL, or for a name such as "mariadb".
+
+    Django and SQLAlchemy use these names for their backends.
+    """
     if database.startswith("sqlite"):
         return "sqlite"
     return "mysql" if database.startswith(("mysql", "mariadb")) else "postgresql"

@@ -41,7 +41,11 @@ class Explorer:
     """
 
     def __init__(self, title: str = "scenario", project: str | os.PathLike[str] = ".") -> None:
-        """`project` is the directory of ``rowlock-baseline.txt`` and of the settings."""
+        """Creates an explorer without processes.
+
+        `title` names the check in reports. `project` is the directory in which Rowlock looks for
+        its settings, and for the accepted findings in ``rowlock-baseline.txt``.
+        """
         self._title = title
         self._project = Path(project).absolute()
         self._html: Path | None = None
@@ -84,16 +88,16 @@ class Explorer:
         """Adds `count` identical processes.
 
         Args:
-            program: A function or coroutine function, which runs in a fork of this process and
-                gets the database URL if it takes an argument. Or a command.
+            program: A function or coroutine function, which runs in a fork of this process and gets
+                the database URL if it takes an argument. It can also be a command.
             count: The number of processes, at most 16.
             name: Their name in reports. The default is the name of the function.
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
-                HTTP calls to a loopback address are explored.
+                HTTP calls to a loopback address are interleaved like SQL statements.
             ignore_services: Further services that it may use, and that do not affect the result.
-            allow_network: Whether it may connect to addresses other than Rowlock's, which
-                include your own databases. The setup command then may too.
+            allow_network: Whether it may connect to addresses other than Rowlock's, including your
+                own databases. This also applies to the setup command.
         """
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
         keys |= _network.keys(allow_services, ignore_services, allow_network)
@@ -119,13 +123,13 @@ class Explorer:
                 command. It is stopped after its last response.
             requests: The requests.
             count: How often each request is sent.
-            single_server: Whether one server gets all requests. By default, each request goes to
-                a replica of its own.
-            allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
-                HTTP calls to a loopback address are explored.
+            single_server: Whether one server gets all requests. By default, each request goes to a
+                separate instance of the server.
+            allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain HTTP
+                calls to a loopback address are interleaved like SQL statements.
             ignore_services: Further services that it may use, and that do not affect the result.
-            allow_network: Whether it may connect to addresses other than Rowlock's, which
-                include your own databases. The setup command then may too.
+            allow_network: Whether it may connect to addresses other than Rowlock's, including your
+                own databases. This also applies to the setup command.
             name: The name of the server in reports.
             may_fail: Whether to accept a status of 500 or above, or a missing response.
         """
@@ -138,26 +142,39 @@ class Explorer:
         return self._add_process(program, name, {**keys, "request": tables})
 
     def enqueue(self, sql: str) -> Explorer:
-        """Selects the live mode, in which this SQL adds job ``{n}`` for workers that never exit."""
+        """Sets the SQL that adds a job to a queue. ``{n}`` in it is replaced by the job's number.
+
+        This selects the *live mode*, for workers that never exit. Rowlock then keeps the workers
+        running, gives them jobs, and tries random orders and faults instead of all orders.
+        """
         self._keys["enqueue"] = sql
         return self
 
     def enqueue_command(self, command: Command) -> Explorer:
-        """Like `enqueue`, with a command that adds a job for each line of its standard input.
+        """Like `enqueue`, but adds the jobs with a command instead of SQL.
 
-        The line is the number of the job. A command that contains ``{n}`` gets the number there
-        instead, and starts once for each job, which is slower.
+        The command keeps running, and reads the number of each job as a line of its standard input.
+        A command that contains ``{n}`` gets the number there instead, and starts once for each job,
+        which is slower.
         """
         self._keys["enqueue_command"] = _in_current_directory(command)
         return self
 
     def episodes(self, count: int) -> Explorer:
-        """Selects the live mode, and sets the number of its episodes. The default is 200."""
+        """Sets how many random trials are run on workers that never exit. The default is 200.
+
+        Each trial, or *episode*, consists of a few jobs and at most one fault. Like `enqueue`, this
+        selects the live mode, which tries random orders instead of all.
+        """
         self._keys["episodes"] = count
         return self
 
     def seed(self, seed: int) -> Explorer:
-        """Sets the seed of the live mode and of the programs' random choices. The default is 1."""
+        """Sets the seed of all random choices. The default is 1.
+
+        It determines the random numbers that the programs get, and the orders that are tried on
+        workers that never exit.
+        """
         self._options["--seed"] = str(seed)
         return self
 
@@ -183,24 +200,36 @@ class Explorer:
         return self
 
     def sometimes(self, name: str, sql: str) -> Explorer:
-        """Makes the verdict ``vacuous`` unless the query returns a row in some state."""
+        """Requires that the query returns a row in some state of some run.
+
+        Use it to make sure that the check reaches the situation that it is about. If the query
+        never returns a row, the verdict is ``vacuous``, which means that the check has proved
+        nothing.
+        """
         return self._add_property("sometimes", name, sql)
 
     def never_reports(self, name: str, pattern: str) -> Explorer:
-        """Requires that no process reports a line that matches. ``*`` stands for any word."""
+        """Requires that no process calls `rowlock.report` with a line that matches `pattern`.
+
+        In the pattern, ``*`` matches any word.
+        """
         self._properties.append(("never", {"name": name, "report": pattern}))
         return self
 
     def at_most_once(self, name: str, pattern: str) -> Explorer:
-        """Requires that no line that matches, such as ``"job * handled"``, is reported twice."""
+        """Requires that no line that matches `pattern` is passed to `rowlock.report` twice.
+
+        For example, with ``"job * handled"``, each job may be handled only once.
+        """
         keys = {"name": name, "report": pattern, "per": "report.line", "at_most": 1}
         self._properties.append(("never", keys))
         return self
 
     def at_least_once(self, name: str, pattern: str) -> Explorer:
-        """Requires that a line that matches has been reported by the end.
+        """Requires that each run has passed a line that matches to `rowlock.report` by its end.
 
-        In the live mode, a pattern such as ``"job {n} handled"`` requires that for each job.
+        For jobs that `enqueue` adds, a pattern such as ``"job {n} handled"`` requires that for each
+        job.
         """
         self._properties.append(("at_end", {"name": name, "report": pattern, "at_least": 1}))
         return self
@@ -208,13 +237,20 @@ class Explorer:
     def guarantees(self, *names: str) -> Explorer:
         """Adds built-in checks, such as ``"no race"``, ``"no deadlock"`` and ``"no leak"``.
 
-        ``"no race"`` and ``"no leak"`` apply if there is no guarantee, `never` or `at_end`.
+        ``"no race"`` requires each run to end like one in which the processes run one after
+        another. ``"no leak"`` requires that no process finishes with an open transaction or a lock.
+        These two are the default if there is no other built-in check, and no property such as
+        `never` or `at_end`.
         """
         self._guarantees += names
         return self
 
     def ignore(self, *names: str) -> Explorer:
-        """Leaves tables or columns, as ``"account.last_login"``, out of the check ``no race``."""
+        """Excludes tables, or columns such as ``"account.last_login"``, from the check ``no race``.
+
+        That check compares the rows after each run with those after running the processes one after
+        another.
+        """
         self._ignored += names
         return self
 
@@ -246,9 +282,11 @@ class Explorer:
         return self
 
     def delays(self, count: int) -> Explorer:
-        """Allows `count` delays in each run: replies that overtake others, and pauses of a process.
+        """Allows up to `count` delays in each run.
 
-        By default one delay is explored, and more while that is cheap.
+        A delay is a pause of a process, as in a long garbage collection, or a reply that is late,
+        so that a timeout fires or the reply to a later statement arrives first. By default one
+        delay is explored, and more as long as the search stays small.
         """
         self._bounds["delays"] = count
         return self
@@ -264,7 +302,10 @@ class Explorer:
         return self
 
     def allow_no_contention(self) -> Explorer:
-        """Accepts processes that never conflict, which otherwise makes the verdict ``vacuous``."""
+        """Lets the check pass even if the processes never conflict over a row or a lock.
+
+        By default the verdict is then ``vacuous``, which means that the check has proved nothing.
+        """
         self._keys["allow_no_contention"] = True
         return self
 
@@ -291,7 +332,7 @@ class Explorer:
         return self
 
     def baseline(self, path: str | os.PathLike[str]) -> Explorer:
-        """Names the file of the accepted findings, in place of the project's."""
+        """Sets the file that lists the accepted findings, in place of ``rowlock-baseline.txt``."""
         self._options["--baseline"] = str(Path(path).absolute())
         return self
 
@@ -348,7 +389,7 @@ class Explorer:
                 confirm = ["--confirm"] if self._confirms else []
                 run = server.run([*command, "--format=json", *confirm], file.parent)
             objects = parse_objects(run.stdout)
-            # The command names its temporary copy of the report.
+            # `rowlock` prints the temporary path of the HTML report, which is about to be removed.
             stderr = run.stderr.replace(f"HTML report: {report}\n", "")
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
@@ -357,7 +398,7 @@ class Explorer:
         return make_result(objects, stderr, html_report)
 
     def assert_holds(self) -> Result:
-        """Checks, prints the scope of the verdict, and returns the result.
+        """Runs the check, prints the verdict with the bounds of the search, and returns the result.
 
         Raises:
             AssertionError: With the report, unless the result `passes <Result.passes>` after an
@@ -371,7 +412,9 @@ class Explorer:
         return result
 
     def assert_no_violation(self) -> Result:
-        """Like `assert_holds`, but also accepts the weaker verdict of the live mode.
+        """Like `assert_holds`, but also accepts the verdict ``no-violation``.
+
+        Workers that never exit get that weaker verdict, since only random orders are tried on them.
 
         Raises:
             AssertionError: With the report, unless the result `passes <Result.passes>`.
@@ -402,12 +445,15 @@ class Explorer:
         return result
 
     def assert_review(self, kind: str | None = None) -> Result:
-        """Checks, prints the run that differs, and returns the result.
+        """Runs the check, expects the verdict ``review``, prints the report and returns the result.
+
+        That verdict means that some run ends differently from running the processes one after
+        another, in a way that may be harmless.
 
         Raises:
-            AssertionError: With the report, unless the verdict is ``review``, and the finding is
-                of this `kind` if one is given. After `confirm`, the real server must give the
-                same result.
+            AssertionError: With the report, unless the verdict is ``review``, and the finding is of
+                this `kind` if one is given. After `confirm`, the real server must give the same
+                result.
         """
         __tracebackhide__ = True
         result = self.check()

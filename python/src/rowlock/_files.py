@@ -9,7 +9,10 @@ from pathlib import Path
 
 
 def default_directory() -> Path:
-    """Returns ``rowlock`` in the temporary directory, or a new directory if that is not ours."""
+    """Returns the directory ``rowlock`` in the system's temporary directory, and creates it.
+
+    If that path is a link, a file or another user's directory, a new directory is returned instead.
+    """
     path = Path(tempfile.gettempdir(), "rowlock")
     with contextlib.suppress(FileExistsError):
         path.mkdir(mode=0o700)

@@ -14,7 +14,10 @@ _first_actions: dict[int, Callable[[], None]] = {}
 
 
 def fork(first: Callable[[], None]) -> int:
-    """Forks. The child calls `first` before the other handlers, and exits if that fails."""
+    """Like `os.fork`, but the child calls `first` before the handlers of `os.register_at_fork`.
+
+    If `first` raises an exception, the child exits.
+    """
     _first_actions[get_ident()] = first
     try:
         return os.fork()

@@ -21,7 +21,7 @@ from typing import IO
 
 from rowlock import _child, _fork
 
-# How often to check for exited processes on systems that cannot announce them.
+# How often to check for exited processes on systems without `pidfd_open`.
 _POLL_SECONDS = 0.002
 _REQUEST_TIMEOUT_SECONDS = 30
 _INTERRUPT_TIMEOUT_SECONDS = 10
@@ -35,7 +35,10 @@ class _Child:
 
 
 class ForkServer:
-    """Listens on a Unix socket. Leaving its context kills all remaining children."""
+    """Listens on a Unix socket, and forks a child to run a named function for each request.
+
+    Leaving its context kills all remaining children.
+    """
 
     def __init__(
         self,
@@ -68,7 +71,10 @@ class ForkServer:
         self._listener.close()
 
     def run(self, command: Sequence[str], directory: Path) -> subprocess.CompletedProcess[str]:
-        """Serves a command until it exits, and captures its output. Stops it on an exception."""
+        """Runs a command, serves its requests for forks until it exits, and captures its output.
+
+        If an exception is raised meanwhile, the command is stopped.
+        """
         with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
             client = subprocess.Popen(
                 command, cwd=directory, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr
@@ -91,7 +97,10 @@ class ForkServer:
         return self._listener.fileno()
 
     def serve_while(self, condition: Callable[[], bool], interval: float) -> None:
-        """Serves clients that run elsewhere, and tests the condition at least every `interval`."""
+        """Serves requests as long as `condition` is true.
+
+        The condition is tested at least every `interval` seconds.
+        """
         while condition():
             self._step(self._timeout if self._timeout and self._children else interval)
 
@@ -169,7 +178,8 @@ class ForkServer:
         if not child.is_reaped:
             with contextlib.suppress(OSError):
                 os.killpg(child.pid, signal.SIGKILL)
-            # A paused fork may send no signal, and the client kills its children.
+            # In a scan, a seccomp filter may forbid this server to send signals. The client,
+            # `rowlock`, then kills the child itself.
             with contextlib.suppress(OSError):
                 os.kill(child.pid, signal.SIGKILL)
             os.waitpid(child.pid, 0)

@@ -1,7 +1,8 @@
 """Stops a forked child from sharing open files and mapped memory with its parent.
 
-A view of the files governs only what a process opens later. A descriptor or a shared mapping from
-before the fork still leads to the real file.
+Rowlock redirects a child's changes to private copies of the files, but only for the files that the
+child opens itself. A descriptor or a shared mapping from before the fork still leads to the real
+file.
 """
 
 from __future__ import annotations
@@ -20,12 +21,14 @@ from collections.abc import Collection, Iterator
 
 STANDARD_DESCRIPTORS = 3
 
-# Each run copies the files again, so a larger one becomes unusable instead.
+# An open file is copied for every run of a check. Above this size that would be too slow, so the
+# child gets a descriptor that fails on use instead.
 _COPY_BYTES_MAX = 16 << 20
 
 _STATELESS_DEVICES = ("/dev/null", "/dev/zero", "/dev/random", "/dev/urandom")
 
-# The name of a copy. Its digest identifies the real file, also in a copy of the copy.
+# Matches the name of a private copy of a file. The digest identifies the real file, so that a fork
+# of a fork gives its copy the same name.
 _COPY_NAME = re.compile(r"rowlock-file-[0-9a-f]{32}")
 
 # See proc_pid_maps(5). The groups are the range, permissions, offset, inode and path.
@@ -45,16 +48,23 @@ def descriptors() -> Iterator[tuple[int, os.stat_result]]:
 
 
 def disable(descriptor: int) -> None:
-    """Makes a descriptor lead nowhere. It stays open, lest its owner close another file."""
+    """Points a descriptor at ``/dev/null``.
+
+    It is not closed, because its number could then be reused, and the object that owns it would
+    later close an unrelated file.
+    """
     _replace(descriptor, os.open(os.devnull, os.O_RDWR))
 
 
 def make_private(directory: str | None, keep: Collection[int] = ()) -> None:
-    """Replaces the shared mappings, and the descriptors other than sockets and pipes.
+    """Replaces inherited open files and shared memory by copies, so the originals stay unchanged.
+
+    Sockets and pipes are left alone.
 
     Args:
-        directory: Holds the copies, if this is a process of a run. They share them, as the workers
-            of a server would, so that locks in files and in shared memory work.
+        directory: Where to keep the copies, or None to keep them in unnamed files. The processes of
+            one run pass the same directory and so share the copies, as the workers of a server
+            would, so that locks in files and in shared memory work.
         keep: The descriptors to leave alone, besides the standard ones.
     """
     stateless = {os.stat(path).st_rdev for path in _STATELESS_DEVICES}
@@ -74,7 +84,7 @@ def make_private(directory: str | None, keep: Collection[int] = ()) -> None:
 
 
 def large_files() -> list[str]:
-    """Returns the open files that a fork cannot use."""
+    """Returns the files that are open for reading and writing, and too large to copy for a fork."""
     return [
         _path(descriptor)
         for descriptor, status in descriptors()
@@ -85,11 +95,14 @@ def large_files() -> list[str]:
 
 
 class _Copies:
-    """The files that take the place of real ones, by name.
+    """The private copies that replace the open files and the shared memory of a forked child.
+
+    All attributes identify a file by the result of `name`.
 
     Attributes:
         opened: A descriptor for each copy.
-        new: The copies that no other process of the run has filled already.
+        new: The copies that this process has created, and so has to fill. Another process of the
+            same run has already filled the others.
         large: A descriptor for each real file that is too large to copy.
     """
 
@@ -101,7 +114,7 @@ class _Copies:
 
     @staticmethod
     def name(inode: int, path: str) -> str:
-        """Returns the name of the copy of a file. A descriptor and a mapping give the same one."""
+        """Returns the name of a file's copy, which is the same for its descriptors and mappings."""
         if found := _COPY_NAME.search(path):
             return found[0]
         return "rowlock-file-" + hashlib.sha256(os.fsencode(f"{inode} {path}")).hexdigest()[:32]
@@ -113,7 +126,7 @@ class _Copies:
             self.opened[name] = _unnamed_file(name)
             self.new.add(name)
         else:
-            # The processes of a run start one after another.
+            # This check cannot race, since the processes of a run start one after another.
             path = os.path.join(self._directory, name)
             if not os.path.exists(path):
                 self.new.add(name)
@@ -142,7 +155,7 @@ def _replace_file(descriptor: int, status: os.stat_result, copies: _Copies) -> N
     if access == os.O_RDONLY:
         replacement = _reopen_for_reading(descriptor, status, flags)
     elif access == os.O_WRONLY:
-        # This is a log or a lock file, whose contents are of no use.
+        # The file is write-only, like a log or a lock file, so its contents need not be copied.
         replacement = _reopen(copies.open(name), access)
         offset = 0
     elif status.st_size <= _COPY_BYTES_MAX:
@@ -153,7 +166,8 @@ def _replace_file(descriptor: int, status: os.stat_result, copies: _Copies) -> N
     else:
         if name not in copies.large:
             copies.large[name] = os.dup(descriptor)
-        # Every read and every write fails on it.
+        # The file is too large to copy. A descriptor of a directory makes every read and write
+        # fail.
         replacement = os.open("/", os.O_RDONLY)
 
     with contextlib.suppress(OSError):
@@ -164,7 +178,7 @@ def _replace_file(descriptor: int, status: os.stat_result, copies: _Copies) -> N
 
 
 def _path(descriptor: int) -> str:
-    """Returns the name of an open file, or an empty string on a system that does not tell."""
+    """Returns the path of an open file, or an empty string on a system without ``/proc``."""
     try:
         return os.readlink(f"/proc/self/fd/{descriptor}")
     except OSError:
@@ -180,7 +194,8 @@ def _reopen(descriptor: int, access: int) -> int:
 
 def _reopen_for_reading(descriptor: int, status: os.stat_result, flags: int) -> int:
     access = flags & getattr(os, "O_PATH", 0)
-    # By its path, the file is in the view. That matters for its locks, and for a directory.
+    # Prefer to open the file by its path, which Rowlock redirects to this run's private files.
+    # Locks on the file, and files that are created through a directory, then stay private too.
     with contextlib.suppress(OSError):
         path = _path(descriptor)
         if stat.S_ISDIR(status.st_mode) or os.stat(path).st_ino == status.st_ino:
@@ -215,7 +230,10 @@ def _write_all(descriptor: int, data: bytes | memoryview, offset: int) -> None:
 
 
 def _replace_mappings(copies: _Copies) -> None:
-    """Maps a copy over each shared mapping. Its file's descriptors lead to the same copy."""
+    """Replaces the shared memory mappings of this process by mappings of private copies.
+
+    If a mapped file is also open, its descriptors refer to the same copy.
+    """
     with open("/proc/self/maps", "rb") as table:
         mappings = _SHARED_MAPPING.findall(table.read())
     copied_whole = set(copies.opened)
@@ -232,7 +250,8 @@ def _replace_mappings(copies: _Copies) -> None:
         elif name in copied_whole or protection & mmap.PROT_WRITE:
             copy = copies.open(name)
             if name in copies.new and name not in copied_whole:
-                # The write stops at the end of a mapped file, where a direct read would be fatal.
+                # A mapping may extend beyond the end of its file. `pwrite` stops there with an
+                # error, whereas reading that memory directly would raise SIGBUS.
                 memory = (ctypes.c_char * length).from_address(address)
                 with contextlib.suppress(OSError):
                     _write_all(copy, memoryview(memory), offset)

@@ -11,7 +11,8 @@ from typing import Any
 
 from rowlock import _inherited
 
-# The size of PostgreSQL's Terminate and of MySQL's COM_QUIT. Closing a connection is harmless.
+# The size of the message with which a driver closes its connection: PostgreSQL's Terminate, or
+# MySQL's COM_QUIT. A child that only closes an inherited connection is not reported for using it.
 _GOODBYE_BYTES = 5
 
 # A record of TLS 1.3 has this header, and adds a type and a tag to its content (RFC 8446, 5.2).
@@ -30,11 +31,13 @@ _PIPE_ADVICE = (
 
 
 class InheritedChannels:
-    """Keeps the child from using the parent's sessions and workers, which may reach a real server.
+    """Disconnects a forked child from the sockets and pipes that it has inherited.
 
-    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. A pipe
-    or a connection to a server now leads to a socket that never replies, and that shows whether the
-    child tried to use it. Any other socket fails at once.
+    They may lead to a real database, or to a worker process that uses one.
+
+    Each descriptor stays allocated, so that the object that owns it cannot close an unrelated file
+    later. A pipe or a connection to a server now leads to a socket that never replies, and that
+    shows whether the child tried to use it. Any other socket fails at once.
     """
 
     def __init__(self) -> None:
@@ -53,18 +56,23 @@ class InheritedChannels:
             self._replaced.append((_replace(descriptor), family, address))
 
     def forget_use(self) -> None:
-        """Discards what has been written so far."""
+        """Discards what the child has written to these channels so far, so `report` ignores it."""
         for receiver in [*self._pipes, *(receiver for receiver, _, _ in self._replaced)]:
             _take(receiver)
 
     def report(self, is_supervised: bool) -> None:
-        """Reports the requests that were lost, since the function may have ignored the errors."""
+        """Reports any data that the child has sent through an inherited connection or pipe.
+
+        That data went nowhere, and the checked function may have ignored the resulting errors. If a
+        pipe was used, the process exits with status 1.
+        """
         for receiver, family, address in self._replaced:
             if _is_goodbye(_take(receiver)):
                 continue
             print(_ADVICE, file=sys.stderr)
             if is_supervised:
-                # The supervisor treats this like any other attempt to reach that server.
+                # Try to connect to the original address. Rowlock intercepts the attempt, and
+                # handles it like any other connection to that server.
                 with contextlib.suppress(OSError), socket.socket(family) as attempt:
                     attempt.setblocking(False)
                     attempt.connect(address)
@@ -92,7 +100,10 @@ def _take(receiver: socket.socket) -> bytes:
 
 
 def _is_goodbye(data: bytes) -> bool:
-    """Returns whether `data` is too short for a request, with or without encryption."""
+    """Returns whether `data` is at most a driver's message for closing its connection.
+
+    It judges by the length, so that it also works if the data is encrypted with TLS.
+    """
     while data.startswith(_TLS_DATA) and len(data) >= _TLS_HEADER.size:
         _, length = _TLS_HEADER.unpack_from(data)
         if length > _GOODBYE_BYTES + _TLS_OVERHEAD_BYTES:
@@ -120,7 +131,7 @@ def _descriptors(has_type: Callable[[int], bool]) -> list[int]:
 
 
 def keys(allowed: Iterable[str], ignored: Iterable[str], allows_all: bool) -> dict[str, object]:
-    """Returns the keys of a process that say where it may connect to."""
+    """Returns the entries for a scenario's ``[[process]]`` that say which services it may use."""
     table: dict[str, object] = {"allow_network": allows_all}
     for key, addresses in [("allow_services", allowed), ("ignore_services", ignored)]:
         if values := [addresses] if isinstance(addresses, str) else list(addresses):

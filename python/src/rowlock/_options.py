@@ -7,7 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-# A scan starts the tests again with these variables, and not with those that they have left.
+# The environment at startup. A scan runs the tests again with these variables, and not with the
+# changes that the tests have made to them.
 INITIAL_ENVIRONMENT = dict(os.environ)
 
 
@@ -17,7 +18,7 @@ class _Option(NamedTuple):
     name: str
     value: str | None
     help: str
-    # Whether the command that repeats a finding needs it.
+    # Whether to include it in the command line that a report suggests for reproducing a finding.
     is_repeated: bool = False
 
 
@@ -59,7 +60,10 @@ def declare(add: Callable[..., object]) -> None:
 
 
 def translate(values: Any, directory: Path) -> tuple[list[str], list[str]]:
-    """Returns the arguments for ``rowlock scan``, and those that repeat a finding.
+    """Converts the parsed ``--rowlock-*`` options into two lists of arguments.
+
+    The first is for ``rowlock scan``. The second has the ``--rowlock-*`` options that a user has to
+    pass again to reproduce a finding.
 
     `values` is the parser's namespace, in which files are relative to `directory`.
     """

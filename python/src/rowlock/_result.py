@@ -24,28 +24,51 @@ class Result:
     """The result of `Explorer.check`. Its string form is the report."""
 
     verdict: Verdict
-    """``review`` means that a run differs from the serial ones, which may be harmless.
-    ``no-violation`` means that the live mode found none in the episodes that it ran."""
+    """The outcome of the check.
+
+    ``review`` means that some run ends differently from running the processes one after another,
+    which may be harmless. ``no-violation`` means that a random sample of orders had no violation,
+    which is the best result for workers that never exit. ``vacuous`` means that the check has
+    proved nothing, for example because the processes never conflicted.
+    """
     passes: bool = field(repr=False)
-    """Whether it is ``holds``, ``no-violation``, or a ``review`` that `Explorer.fail_on` allows."""
+    """Whether the check counts as passed.
+
+    That is so for ``holds``, for ``no-violation``, and for a ``review`` that `Explorer.fail_on`
+    lets pass.
+    """
     kind: str | None
-    """The kind of the finding of a built-in check, such as ``twice`` or ``differs``."""
+    """The category of the problem that a built-in check has found, if any.
+
+    For example, ``twice`` means that work was done twice.
+    """
     subjects: tuple[str, ...]
-    """What that finding concerns, such as ``account.balance`` or ``response:status``."""
+    """What is wrong in the finding of a built-in check.
+
+    Each item is a table, a column such as ``account.balance``, or a part of the output such as
+    ``response:status``.
+    """
     accepted: tuple[str, ...] = field(repr=False)
-    """The findings that the baseline accepts, each as a line of a baseline."""
+    """The findings that do not fail because the baseline file lists them, as lines of it."""
     property: str | None
     """The name of the violated property."""
     detail: str | None
     """How the property was violated, or why the result is inconclusive."""
     confirmation: str | None
-    """With `Explorer.confirm`: ``confirmed``, ``same result`` for a review, or another answer."""
+    """The outcome of replaying a finding on a real server, if `Explorer.confirm` was used.
+
+    If the server shows the finding too, it is ``confirmed``, or ``same result`` for the verdict
+    ``review``, or ``reproduced`` if the exact order of statements could not be forced.
+    """
     program_runs: int | None
     """How many times a function or command was started. Not counted on a real server."""
     counts: Mapping[str, int] = field(repr=False)
     """The size of the search: ``states``, ``transitions``, ``statements``, ``waits`` and others."""
     live: Mapping[str, int] | None = field(repr=False)
-    """What the live mode exercised: ``episodes``, ``jobs``, ``crashes``, ``pauses`` and others."""
+    """For workers that never exit, the counts of what the random trials have exercised.
+
+    The keys are ``episodes`` (the trials), ``jobs``, ``crashes``, ``pauses`` and others.
+    """
     notes: tuple[str, ...] = field(repr=False)
     """Remarks about what the check did not cover."""
     report: str = field(repr=False)
@@ -62,7 +85,11 @@ class Result:
 
 
 def parse_objects(output: str) -> dict[str, Any]:
-    """Returns the JSON objects that the command printed for one case, by type."""
+    """Parses the JSON lines that ``rowlock check`` has printed, and returns them by ``type``.
+
+    Raises:
+        RowlockError: If they have results for several databases, isolation levels or variants.
+    """
     objects: dict[str, Any] = {}
     for each in map(json.loads, filter(None, output.split("\n"))):
         if each["type"] == "case" and "case" in objects:

@@ -1,4 +1,4 @@
-"""The task that a Dask worker runs: one ``rowlock check --shard``."""
+"""The task that a Dask worker runs: ``rowlock check --shard``, for one part of a check."""
 
 import os
 import subprocess
@@ -39,7 +39,7 @@ class Work:
 
 
 def run_shard(number: int, count: int, work: Work) -> bytes:
-    """Runs a shard on one core, and returns the content of its file."""
+    """Runs part `number` of `count` of a check on one core, and returns its result file."""
     inherited = {name: value for name, value in os.environ.items() if name not in SEARCH_VARIABLES}
     # Dask removes this directory even if the worker is killed.
     with tempfile.TemporaryDirectory(dir=get_worker().local_directory) as temporary:
@@ -54,7 +54,7 @@ def run_shard(number: int, count: int, work: Work) -> bytes:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         ) as process:
-            # `communicate` would close standard input, and so end the process.
+            # `communicate` would close standard input, which ends a process with `--watch-stdin`.
             assert process.stdout
             output = process.stdout.read().decode(errors="replace").strip()
             if status := process.wait():
@@ -66,10 +66,11 @@ def _unpack(work: Work, root: Path) -> Path:
     """Writes the input files below ``root``, and returns the directory to run the shard in."""
     if work.files is None:
         return work.directory
-    # Repeating the client's directory leaves room for paths that start with `..`.
+    # Recreate the client's whole directory path below `root`, so that paths with `..` stay inside.
     directory = root.joinpath(*work.directory.parts[1:])
     directory.mkdir(parents=True)
-    # The client has admitted these files, so all of them belong to one project.
+    # `rowlock` reads only files within a project, and `.git` marks the root of one. The client has
+    # already checked these files, so all of them are declared to be in the project.
     (root / ".git").mkdir()
     for name, content in work.files.items():
         path = directory / name

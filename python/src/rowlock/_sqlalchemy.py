@@ -11,7 +11,8 @@ from typing import Any
 
 from rowlock._drivers import SERVER_OPTIONS, sqlite_file_for, vendor_of
 
-# The drivers for an engine of another database, by vendor and by whether it is asynchronous.
+# The drivers to try, in order, if the application's engine is for another kind of database than the
+# check. The key is the vendor of the check's database, and whether the engine is asynchronous.
 _DRIVERS = {
     ("postgresql", False): ("psycopg", "psycopg2", "pg8000"),
     ("postgresql", True): ("asyncpg", "psycopg_async"),
@@ -21,16 +22,22 @@ _DRIVERS = {
     ("sqlite", True): ("aiosqlite",),
 }
 
-# Finalizing one of the parent's pools or sessions could block, or affect the parent.
+# Keeps the pools and sessions that a forked child has inherited from being garbage-collected.
+# Closing one could block, or end the parent's database session.
 _inherited: list[object] = []
-# For an engine of another database, the one whose dialect and pool it gets in a child.
+# Maps each engine that is for another kind of database than the check to a replacement that was
+# created in advance. In a forked child, the engine gets the dialect and the pool of the
+# replacement.
 _substitutes: dict[Any, Any] = {}
 
 
 def prepare(database: str, *, preloads: bool = False) -> Callable[[], None]:
-    """Finds the engines in the parent, and returns the function that redirects them in a child.
+    """Finds all engines, and returns a function that points them at Rowlock's database.
 
-    With `preloads`, the parent also creates what each child would. It must be a disposable process.
+    Call this before forking, and the returned function in each child.
+
+    With `preloads`, it also creates the replacement engines that each child would otherwise have to
+    create. Use that only in a process that is itself a disposable fork.
     """
     if "sqlalchemy" not in sys.modules:
         return lambda: None
@@ -50,8 +57,11 @@ def prepare(database: str, *, preloads: bool = False) -> Callable[[], None]:
 
 
 def instances(module: str, name: str) -> list[Any]:
-    """Returns every object of a class, which need not have been imported."""
-    # `isinstance` would evaluate lazy objects.
+    """Returns all live instances of the class `name` in `module`, and of its subclasses.
+
+    It searches the heap, and does not import the module.
+    """
+    # The filter below avoids `isinstance`, which would evaluate lazy proxy objects.
     kind = getattr(sys.modules.get(module), name, type(None))
     kinds = [kind]
     for each in kinds:
@@ -61,12 +71,15 @@ def instances(module: str, name: str) -> list[Any]:
 
 
 def keep(inherited: object) -> None:
-    """Keeps an object of the parent from being finalized."""
+    """Keeps an object that a forked child has inherited from ever being garbage-collected.
+
+    Its finalizer could close a connection that the parent still uses.
+    """
     _inherited.append(inherited)
 
 
 def load_driver(database: str, is_async: bool) -> None:
-    """Imports the driver that an engine of another database gets, or raises `ImportError`."""
+    """Imports a driver with which SQLAlchemy can connect to `database`, or raises `ImportError`."""
     vendor = vendor_of(database)
     url = import_module("sqlalchemy.engine").make_url(f"{vendor}://")
     engine = _create(vendor, _DRIVERS[vendor, is_async], url)
@@ -75,7 +88,7 @@ def load_driver(database: str, is_async: bool) -> None:
 
 
 def connect_directly() -> Any:
-    """Returns a synchronous driver's connection to Rowlock's server, which no listener sees."""
+    """Opens a synchronous DB-API connection to Rowlock's server, without triggering any event."""
     url = import_module("sqlalchemy.engine").make_url(os.environ["DATABASE_URL"])
     vendor = vendor_of(url.drivername)
     engine = _create(vendor, _DRIVERS[vendor, False], url)
@@ -112,7 +125,11 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
 
 
 def _rebind_new_engines(engine_class: Any, vendor: str, url: Any) -> None:
-    """Covers a factory that creates an engine for another database, such as an SQLite file."""
+    """Redirects the engines that are created later for another kind of database than `vendor`.
+
+    For example, an application factory may create an engine for an SQLite file, while the check
+    uses PostgreSQL. Such an engine is pointed at `url` when it first connects.
+    """
 
     def rebinding(connect: Any) -> Any:
         @functools.wraps(connect)
@@ -124,8 +141,8 @@ def _rebind_new_engines(engine_class: Any, vendor: str, url: Any) -> None:
 
         return rebind_and_connect
 
-    # `create_engine` accepts only the options that it finds in the code of the constructor, so
-    # that cannot be wrapped.
+    # Wrap these methods and not `Engine.__init__`, because `create_engine` inspects the
+    # constructor's signature to decide which options it accepts.
     engine_class.connect = rebinding(engine_class.connect)
     engine_class.raw_connection = rebinding(engine_class.raw_connection)
 
@@ -149,7 +166,10 @@ def _open_file(
     args: list[Any],
     _params: Any,
 ) -> None:
-    """Like `_connect`, for SQLite. A database that the function creates in memory stays there."""
+    """Changes the path that an SQLite engine is about to open to one of Rowlock's files.
+
+    An in-memory database is left alone if the checked function has created its engine itself.
+    """
     if _is_for(dialect, "sqlite") and (dialect in inherited_dialects or args[0] != ":memory:"):
         args[0] = sqlite_file_for(args[0], files)
 
@@ -169,8 +189,9 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
     if not _is_for(engine.dialect, vendor):
         drivers = _DRIVERS[vendor, engine.dialect.is_async]
         fresh = _substitutes.get(engine) or _create(vendor, drivers, url)
-        # Since version 2.0, these belong to the dialect. A library may use one to raise its own
-        # exception for a duplicate key, which is then the one that the application catches.
+        # Since SQLAlchemy 2.0, `handle_error` listeners belong to the dialect, so they have to be
+        # copied to the new one. A library may use one to raise its own exception for a duplicate
+        # key, and the application then catches that exception.
         if handlers := getattr(engine.dialect.dispatch, "handle_error", None):
             event = import_module("sqlalchemy.event")
             for handler in handlers.listeners:
@@ -189,7 +210,10 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
 
 @functools.cache
 def _has_dialect(vendor: str, driver: str) -> bool:
-    """SQLAlchemy 1.4 has none for psycopg 3, and searches all installed packages for it."""
+    """Returns whether SQLAlchemy supports a driver. For example, version 1.4 lacks psycopg 3.
+
+    The result is cached, because SQLAlchemy searches all installed packages for an unknown dialect.
+    """
     try:
         import_module("sqlalchemy.engine").make_url(f"{vendor}+{driver}://").get_dialect()
     except import_module("sqlalchemy.exc").NoSuchModuleError:

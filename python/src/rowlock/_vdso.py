@@ -1,8 +1,9 @@
-"""Makes a forked child read its clocks through system calls, which the supervisor answers.
+"""Makes a forked child read its clocks through system calls, so that Rowlock can control them.
 
-The C library reads them in the vDSO, without entering the kernel. The supervisor hides the vDSO
-from a program that it starts, but a fork has found it already. So the child overwrites its own copy
-of these functions. This is specific to Linux on x86-64; see vdso(7) and elf(5).
+The C library reads the clocks through the vDSO, without entering the kernel, where Rowlock could
+intercept the call. Rowlock hides the vDSO from a program that it starts, but a fork has inherited
+the addresses of its functions. So the child overwrites its own copy of these functions. This is
+specific to Linux on x86-64; see vdso(7) and elf(5).
 """
 
 import ctypes
@@ -27,7 +28,10 @@ _SYMBOL = struct.Struct("I4xQ8x")  # st_name, st_value
 
 
 def bypass() -> None:
-    """Replaces each function by its system call, in this process only."""
+    """Overwrites the vDSO's functions for time and randomness with real system calls.
+
+    This affects only the current process.
+    """
     getauxval = ctypes.CDLL(None).getauxval
     getauxval.argtypes, getauxval.restype = [ctypes.c_ulong], ctypes.c_ulong
     if not (base := getauxval(_AT_SYSINFO_EHDR)):

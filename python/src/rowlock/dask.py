@@ -27,15 +27,17 @@ if TYPE_CHECKING:
 
 __all__ = ["check"]
 
-# Small shards balance the load and lose little when a worker dies, but each one loads every file.
+# A check is divided into shards, each of which is one Dask task. Small shards balance the load, and
+# little work is lost when a worker dies. But each shard has to load every input file.
 _SHARDS_PER_THREAD = 8
-# An adaptive cluster has no workers until there are tasks.
+# An adaptive cluster has no workers until there are tasks, so its size is no guide.
 _SHARDS_MIN = 32
 _SHARDS_MAX = 65535
 _RETRIES = 2
 _ENVIRONMENT_ERROR = 4
 
-# The options of `rowlock check` that belong to `rowlock merge`.
+# The options of `rowlock check` that concern the report. They are passed to `rowlock merge`, which
+# combines the results of the shards, and not to the shards themselves.
 _REPORT_OPTIONS = ("--format", "--html", "--write-schedules", "--color", "--fail-on")
 _REPORT_FLAGS = (
     "--steps",
@@ -93,7 +95,7 @@ def check(
     if described.returncode != 0:
         return described
     description = json.loads(described.stdout)
-    # A worker may lack the settings that name the baseline.
+    # Pass the baseline file explicitly, since a worker may lack the settings file that names it.
     if baseline := description["baseline"]:
         description["files"].append(baseline)
         search.append(f"--baseline={baseline}")
@@ -115,7 +117,7 @@ def check(
 
 
 def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Returns the arguments for the shards, and those for the merge."""
+    """Divides the arguments between the ``rowlock check`` of each shard and ``rowlock merge``."""
     search: list[str] = []
     report: list[str] = []
     rest = iter(arguments)
@@ -166,7 +168,7 @@ def _run_shards(
     count: int | None,
     progress: bool,
 ) -> list[bytes]:
-    """Returns the content of the file of each shard."""
+    """Runs the parts of a check as Dask tasks, and returns the content of each result file."""
     import distributed
 
     from rowlock._shard import SEARCH_VARIABLES, Work, run_shard
@@ -179,7 +181,8 @@ def _run_shards(
         arguments=arguments,
         environment={name: os.environ[name] for name in SEARCH_VARIABLES if name in os.environ},
         directory=Path.cwd(),
-        # The files that a program needs are unknown.
+        # If the scenarios run programs, the files that those need are unknown. No files are sent
+        # then, and the workers have to have the client's directory.
         files=None if description["has_programs"] else {p: Path(p).read_bytes() for p in paths},
     )
     with contextlib.ExitStack() as cleanup:

@@ -1,8 +1,8 @@
 """The pytest plugin, which provides the fixture ``rowlock`` and ``--rowlock-scan``.
 
 pytest loads it in every run, whether or not the project uses Rowlock. So it imports the rest of the
-package only on request, and evaluates nothing that pytest 6.2 lacks. That is the first version that
-runs on Python 3.10.
+package only when that is needed. It also must load under pytest 6.2, the first version that runs on
+Python 3.10.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-# `_fork` has to be loaded before the application.
+# `_fork` has to register its fork handler before the application can register any.
 from rowlock import _fork, _options  # noqa: F401
 
 if TYPE_CHECKING:
@@ -63,8 +63,9 @@ def rowlock(request: pytest.FixtureRequest) -> Explorer:
         make_directory = getattr(cache, "mkdir", None) or cache.makedir
         explorer.html(Path(make_directory("rowlock"), f"{file_stem(request.node.nodeid)}.html"))
     if config.pluginmanager.hasplugin("django"):
-        # pytest-django forbids database access to protect real databases, which a child never uses.
-        # It has no blocker if Django is not configured.
+        # pytest-django blocks database access to protect real databases. The checked functions run
+        # in forks that connect only to Rowlock's database, so the block is lifted there. The
+        # fixture gives no blocker if Django is not configured.
         if blocker := request.getfixturevalue("django_db_blocker"):
             explorer.after_fork(blocker.unblock)
     return explorer

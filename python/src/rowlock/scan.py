@@ -20,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-# `_fork` has to be loaded before the application.
+# `_fork` has to register its fork handler before the application can register any.
 from rowlock import RowlockError, _fork, _options  # noqa: F401
 from rowlock._scan import launch, passes, tracing
 from rowlock._scan.command import Command
@@ -74,7 +74,11 @@ def _record_tests(
             running.pop()
 
     def name_of(test: Any) -> str:
-        """Numbers the tests that share an ID, as those of a `load_tests` with parameters do."""
+        """Returns a unique name for a test, which is its ID unless several tests share that.
+
+        That happens if ``load_tests`` adds the same test with different parameters. The second one
+        then gets the suffix `` #2``, and so on.
+        """
         same = instances.setdefault(test.id(), [])
         if id(test) not in same:
             same.append(id(test))
@@ -83,7 +87,8 @@ def _record_tests(
 
     @functools.wraps(run_suite)
     def select_and_run(suite: Any, result: Any, *arguments: Any, **keywords: Any) -> Any:
-        # This is a part of the runner's suite, or a suite that a test or a fixture runs itself.
+        # Only the outermost suite is filtered. This one is nested in it, or is run by a test or a
+        # fixture.
         if running:
             return run_suite(suite, result, *arguments, **keywords)
         with guard:
@@ -91,7 +96,7 @@ def _record_tests(
             if recording.tests is not None:
                 suite._tests = [tests[name] for name in recording.tests or () if name in tests]
                 result.failfast = False
-            # A suite lets go of each test that has run, and this must not keep them.
+            # `unittest` frees each test once it has run, which these references would prevent.
             tests.clear()
         if reports:
             reports.suspend()
@@ -104,7 +109,8 @@ def _record_tests(
 
     @functools.wraps(run)
     def run_and_record(test: Any, result: Any = None) -> Any:
-        # A test may run another one, and a worker of `--parallel` shares this connection.
+        # Do not record a test that another test runs. Nor can a forked worker of `--parallel`
+        # record, since it shares this process's connection to `rowlock`.
         is_nested = any(isinstance(each, unittest.TestCase) for each in running)
         if result is None or is_nested or os.getpid() != pid:
             return run(test, result)
@@ -126,7 +132,7 @@ def _record_tests(
 
     unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
     unittest.TestSuite.run = select_and_run  # type: ignore[assignment,method-assign]
-    # This is the number of processes for Django's `--parallel auto`.
+    # This makes Django's `--parallel auto` run all tests in this process.
     os.environ["DJANGO_TEST_PROCESSES"] = "1"
 
 

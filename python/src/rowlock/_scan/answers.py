@@ -1,6 +1,8 @@
-"""Turns the end of a direct call into a response, which a race compares like that of a request.
+"""Converts the return value or the exception of a function into an HTTP response.
 
-``reports/src/scan/calls.rs`` puts each status into words.
+A scan races the functions that tests call directly in the same way as HTTP requests, and compares
+their responses. Each way in which a function can end therefore has a status code.
+``reports/src/scan/calls.rs`` turns each code back into words for the report.
 """
 
 from __future__ import annotations
@@ -17,9 +19,11 @@ from rowlock._scan.guard import text_of
 from rowlock._scan.paused import Response
 
 RETURNED = 200
-# These have their own status, since a call that gives way to another often says so with one.
+# These return values have their own status codes, because a function often returns one of them to
+# say that it did not do its work, for example when a concurrent call got there first.
 _CONSTANTS = ((True, 201), (False, 202), (None, 203))
-# The end of a task or a command, whose result is at most logged.
+# A task or a management command has returned. Its return value is not compared, since production at
+# most logs it.
 FINISHED = 204
 REFUSED = 400
 MISSING_ROW = 404
@@ -30,7 +34,10 @@ _DEPTH_MAX = 4
 
 
 class MissingRow(Exception):
-    """The row of an argument has been deleted, so a caller could not make the call."""
+    """The row of a model object among a function's arguments has been deleted.
+
+    A real caller could not have loaded that object, so the function is not called.
+    """
 
 
 def status_of(value: object) -> int:
@@ -38,16 +45,22 @@ def status_of(value: object) -> int:
 
 
 def of_value(value: object) -> Response:
-    # Numbers are left out. A count of the rows at hand, or a balance that is read again after the
-    # commit, depends on the order even in correct code.
+    # Every integer is replaced by the string "int", so that it is not compared. Even correct code
+    # can return a number that depends on the order of concurrent calls, such as a count of rows, or
+    # a balance that it reads again after its commit.
     result = loads(dumps(outline(value)), parse_int=lambda _: "int")
     body = dumps({"result": result})
     return Response(status_of(value), body=body.encode())
 
 
 def of_exception(error: BaseException, *, is_expected: bool, retried: Any = ()) -> Response:
-    """`is_expected` is whether the call has raised an exception in its test too. Its queue runs it
-    again after an exception of the classes `retried`.
+    """Returns the response that represents an exception from a function in a race.
+
+    Args:
+        error: The exception.
+        is_expected: Whether the same call also raised an exception when its test made it. The
+            exception then counts as a deliberate rejection, and not as a crash.
+        retried: The exception classes after which a task queue runs the function again.
     """
     kind = type(error)
     if kind is MissingRow:
@@ -55,14 +68,19 @@ def of_exception(error: BaseException, *, is_expected: bool, retried: Any = ()) 
     if not is_expected and (issubclass(kind, retried) or _is_retry(error.__traceback__)):
         return Response(RETRIES)
     if is_expected or _is_raised_by_application(error):
-        # The message may have addresses and generated values.
+        # Only the class is compared, since the message may contain memory addresses and generated
+        # values, which differ in every run.
         return Response(REFUSED, body=dumps({"exception": kind.__name__}).encode())
     traceback.print_exception(error)
     return Response(CRASHED)
 
 
 def _is_retry(frames: TracebackType | None) -> bool:
-    """Outside a worker, Celery's ``retry`` raises the exception that it was given."""
+    """Returns whether an exception has passed through Celery's ``Task.retry``.
+
+    Outside a worker, that method raises the exception that it was given instead of ``Retry``, so
+    only the traceback shows that the task has asked to be retried.
+    """
     return any(
         (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("celery.app.task", "retry")
         for frame, _ in traceback.walk_tb(frames)
@@ -80,12 +98,17 @@ def _is_raised_by_application(error: BaseException) -> bool:
 
 
 def outline(value: object, depth: int = 0) -> object:
-    """Returns plain data as JSON has it, and of any other object the name of its type.
+    """Converts a value to data that JSON can represent.
 
-    It runs no code of the application. A `repr` may send a query, or contain an address.
+    None, Booleans, strings and integers are kept. Lists, tuples and dictionaries are converted
+    recursively, up to a fixed depth. A member of an enum becomes its name, and any other object
+    becomes the name of its type.
+
+    No code of the application is run. In particular `repr` is not used, since it may send a query
+    or include a memory address.
     """
     kind = type(value)
-    # Python refuses to write an integer with thousands of digits.
+    # `str` raises an error for an integer with thousands of digits, so JSON could not encode it.
     if value is None or kind in (bool, str) or (kind is int and text_of(value, fallback="")):
         return value
     if issubclass(kind, enum.Enum):

@@ -1,4 +1,4 @@
-"""The adapter for Starlette, on which FastAPI is built."""
+"""Records and replays the requests to Starlette, on which FastAPI is built."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from rowlock._scan.recorder import Request, Response
 _Message = dict[str, Any]
 _Application = Callable[[Any, Any], Awaitable[None]]
 
-# How long a run waits for the tasks that the request has started, some of which never end.
+# How long a replayed request waits for the asyncio tasks that it has started. The limit is needed
+# because some tasks never end.
 _TASKS_SECONDS = 3
 _FIRST_ERROR_STATUS = 400
 
@@ -65,7 +66,8 @@ async def _record(
         return _replay(again, "".join(request.hints["body"]).encode("latin-1"))
 
     request.pause(replay)
-    # Reading the body in advance could block, so the fork learns it afterward.
+    # Reading the body before the application does could block. So the body is collected while the
+    # application reads it, and the forked process gets it later through `hints`.
     body = request.hints["body"] = []
 
     async def receive_and_record() -> Any:
@@ -78,7 +80,7 @@ async def _record(
         with request.guard():
             if message.get("type") == "http.response.start":
                 request.status = int(message["status"])
-                # Another iterable could be read only once.
+                # The headers may be any iterable. Reading an iterator here would consume it.
                 if isinstance(headers := message.get("headers"), list):
                     request.contents.headers += headers
         await send(message)
@@ -92,10 +94,15 @@ async def _record(
 async def _call_with_current_rows(
     app: Any, application: _Application, receive: Any, send: Any
 ) -> None:
-    """Reads the objects that the test's overrides supply, as the real dependencies would."""
+    """Reloads the model objects in the test's dependency overrides, and then runs the request.
+
+    A test often overrides a FastAPI dependency such as ``current_user`` with a function that
+    returns an object which the test has created. The real dependency would read that row in each
+    request, so the replay does too. If the row has been deleted, the response is 401.
+    """
     supplied: list[object] = []
     for override in getattr(app, "dependency_overrides", {}).values():
-        # It may be no function, or refer to a variable that is not assigned yet.
+        # The override may not be a function, or may refer to a variable that is not assigned yet.
         with contextlib.suppress(TypeError, ValueError):
             variables = inspect.getclosurevars(override)
             supplied += [*variables.nonlocals.values(), *variables.globals.values()]
@@ -106,11 +113,15 @@ async def _call_with_current_rows(
 
 
 def _route(path: str, parameters: Mapping[str, object]) -> str:
-    """Puts placeholders into a path. The matched route would lack the prefixes of its routers."""
+    """Replaces the values of path parameters by their names, as in ``/orders/{id}``.
+
+    The pattern of the matched route cannot be used instead, because it lacks the prefixes of the
+    routers that contain the route.
+    """
     head, tail = path, ""
     for name, value in reversed(list(parameters.items())):
         text = text_of(value)
-        # A whole segment is the more likely place.
+        # Prefer an occurrence of the value that is a whole segment of the path.
         start = f"{head}/".rfind(f"/{text}/") + 1 or head.rfind(text)
         if text and start >= 0:
             head, tail = head[:start], f"{{{name}}}{head[start + len(text) :]}{tail}"
@@ -152,7 +163,8 @@ async def _serve(application: _Application, body: bytes) -> Response:
         await application(receive, send)
         has_succeeded = response.status < _FIRST_ERROR_STATUS
     except Exception:
-        # A server keeps the response that was sent before a background task failed.
+        # If a background task fails after the response was sent, a real client still gets that
+        # response. So `response` is kept.
         traceback.print_exc()
     if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
         await asyncio.wait(tasks, timeout=_TASKS_SECONDS)

@@ -1,8 +1,11 @@
-"""The table that replaces an application's caches in a race, so that both requests see them.
+"""A database table that replaces an application's caches while two of its requests are raced.
 
-In production a cache is shared, and ``cache.add`` or ``cache.incr`` may be all that guards against
-a race. Each operation is one statement on a connection of its own, so it is atomic and no rollback
-undoes it. A race is too short for an entry to expire.
+Each request runs in a process of its own, and so would have its own copy of an in-memory cache. In
+production the cache is shared, and ``cache.add`` or ``cache.incr`` may be all that guards against a
+race. The table gives both requests the same entries.
+
+Each operation is one statement on a separate connection, so it is atomic and the application's
+rollbacks do not undo it. Entries never expire, since a race is too short for that.
 
 The modules `django_cache` and `cachelib` implement the methods of those libraries with a `Store`.
 """
@@ -22,14 +25,16 @@ from typing import Any
 _TABLE = "rowlock_cache"
 _BIGINT = range(-(1 << 63), 1 << 63)
 
-# The store, the key, the pickled value and the time of expiry.
+# An entry of a cache: the name of the cache, the key, the pickled value, and the time of expiry in
+# seconds since the epoch, or None if it never expires.
 Entry = tuple[str, str, bytes, float | None]
 
 
 def additions(target: str, cached: Iterable[Entry], now: float | None) -> dict[str, str]:
-    """Returns the scripts that create and fill the table; see `Database.additions`.
+    """Returns the SQL scripts that create the cache table (``setup``) and fill it (``rows``).
 
-    If the time `now` is known, the entries that have expired are left out.
+    `target` names the database of the races: postgres, mysql or mariadb. If the current time `now`
+    is known, the entries of `cached` that have expired are omitted.
     """
     key, value = ("varchar", "text") if target == "postgres" else ("varbinary", "longtext")
     columns = f"store {key}(200), entry {key}(200), pickled {value}, counter bigint"
@@ -42,10 +47,10 @@ def additions(target: str, cached: Iterable[Entry], now: float | None) -> dict[s
 
 
 class Connection:
-    """A request's connection to the table, which is opened for the first statement."""
+    """A request's connection to the cache table. It is opened when the first statement is sent."""
 
     def __init__(self, target: str, connect: Callable[[], Any]) -> None:
-        """`connect` returns a new DB-API connection to the database of the run."""
+        """`connect` returns a new DB-API connection to the database in which the race runs."""
         self.is_postgres = target == "postgres"
         self._connect = connect
         self._lock = threading.Lock()
@@ -60,7 +65,11 @@ class Connection:
         return connection
 
     def execute(self, sql: str) -> tuple[int, Any]:
-        """Returns the number of rows, and the first row or else the last generated ID."""
+        """Runs a statement, and returns its row count and its first row.
+
+        The row is None if a query finds nothing. For a statement without a result set, it is a list
+        with the cursor's ``lastrowid``.
+        """
         with self._lock, contextlib.closing(self._driver.cursor()) as cursor:
             cursor.execute(sql)
             row = cursor.fetchone() if cursor.description else [getattr(cursor, "lastrowid", 0)]
@@ -68,7 +77,7 @@ class Connection:
 
 
 class Store:
-    """The entries of one cache. Two requests share them if they use the same `name`."""
+    """The entries of one cache in the shared table. Stores with the same `name` share entries."""
 
     def __init__(self, connection: Connection, name: str) -> None:
         self._execute, self._is_postgres = connection.execute, connection.is_postgres
@@ -108,7 +117,7 @@ class Store:
         count, row = self._execute(f"UPDATE {_TABLE} SET counter = {change}")
         if count == 0:
             return None
-        # MySQL returns an unsigned number.
+        # MySQL's `LAST_INSERT_ID` is unsigned, so a negative counter has to be converted back.
         return int(row[0]) if row[0] in _BIGINT else int(row[0]) - (1 << 64)
 
     def clear(self) -> None:
@@ -123,14 +132,22 @@ def _row(store: str, key: str, pickled: bytes) -> str:
 
 
 def _columns(pickled: bytes) -> tuple[str, str]:
-    # Only an integer is loaded, since loading an object runs the application's code.
+    """Returns the SQL literals for the columns ``pickled`` and ``counter``, of which one is NULL.
+
+    An integer is stored in ``counter``, so that one ``UPDATE`` can increment it.
+    """
+    # The pattern matches the pickle of an integer of up to 64 bits. No other value is unpickled,
+    # since that could run the application's code.
     if re.fullmatch(rb"(?s)\x80.(\x95.{8})?(K.|M..|J.{4}|\x8a[\0-\x08].{0,8})\.", pickled):
         return "NULL", str(pickle.loads(pickled))
     return f"'{base64.b64encode(pickled).decode()}'", "NULL"
 
 
 def _name(text: str) -> str:
-    """Returns a literal that fits into the key, and is the same in every dialect."""
+    """Returns a cache's name or key as an SQL literal that is valid in every dialect.
+
+    A text that is too long for the primary key, or has special characters, is replaced by its hash.
+    """
     if not re.fullmatch(r"[\w:.@=?&/+-]{0,200}", text, re.ASCII):
         text = hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
     return f"'{text}'"

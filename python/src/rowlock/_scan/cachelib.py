@@ -1,8 +1,10 @@
-"""The adapter for cachelib, and so for Flask-Caching. A race uses the table of `cache` instead.
+"""Makes racing requests share the caches of cachelib, and so those of Flask-Caching.
 
-A *local* cache is a ``SimpleCache`` or a ``NullCache``, which tests use in place of a server. It
-has no address from which two requests could tell that they mean the same cache, so `Snapshot`
-gives it a name.
+During a race, the entries are kept in the database table of the module `cache`.
+
+A *local* cache is a ``SimpleCache`` or a ``NullCache``, which tests use in place of a cache server.
+It has no address that would show whether two requests use the same cache, so `Snapshot` gives it a
+name.
 """
 
 from __future__ import annotations
@@ -28,13 +30,17 @@ _LOCAL = _SIMPLE, ("cachelib.base", "NullCache"), ("flask_caching.backends.nullc
 _FILES = "cachelib.file", "FileSystemCache"
 _FLASK = "flask_caching.backends.base", "BaseCache"
 
-# The local caches, by a serial number that is unique in this process. It is a string, for JSON.
+# The live instances of `SimpleCache` and `NullCache`, by a serial number that is unique in this
+# process. The number is a string because it becomes a key of a JSON object.
 _local: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _serials = map(str, itertools.count())
 
 
 def install() -> None:
-    """Keeps a list of the local caches, so that no request has to search the memory for them."""
+    """Hooks into cachelib, to track its in-process caches and the locks taken with ``add``.
+
+    Tracking the caches as they are created avoids a search of the heap before each request.
+    """
     for each in instances("cachelib", "BaseCache"):
         _track(each)
     base = import_module("cachelib").BaseCache
@@ -65,7 +71,11 @@ def _serial(backend: object) -> str | None:
 
 
 class Snapshot:
-    """The local caches when a request starts. It may take a lock before its first statement."""
+    """A copy of the entries of the in-process caches at the start of a request.
+
+    The copy cannot wait until the database rows are read, at the request's first SQL statement. By
+    then the request may already have taken a lock with ``cache.add``.
+    """
 
     def __init__(self) -> None:
         self._contents = {
@@ -74,11 +84,12 @@ class Snapshot:
 
     @functools.cached_property
     def _names(self) -> dict[str, str]:
-        """The name of the store of each cache that the request may use, by its serial number.
+        """Maps the serial number of each in-process cache to its name in the shared cache table.
 
-        Tests often create an application each, and their requests must still share a lock. So a
-        cache of Flask-Caching is named after its position in the current application, and those of
-        other applications are left out. Any other cache is named after its serial number.
+        Caches with the same name share their entries in a race. Each test often creates a new Flask
+        application, and the requests of two such tests must still compete for the same lock. So a
+        cache of Flask-Caching is named after its position in the current application, and the
+        caches of other applications are omitted. Any other cache is named after its serial number.
         """
         flask = sys.modules.get("flask")
         own = flask and flask.has_app_context() and flask.current_app.extensions.get("cache")
@@ -92,16 +103,20 @@ class Snapshot:
         return names
 
     def identity(self) -> object:
-        """Returns a value that is equal for two requests if they agree on the names of the stores.
+        """Returns a value that is equal for two requests if they use the same names for caches.
 
-        Two tests that create a plain ``SimpleCache`` each do not agree. If their requests were
-        raced together, both would get the same lock.
+        Two requests are raced together only if it is equal. For example, it differs for two tests
+        that each create a plain ``SimpleCache``. Their requests would use separate caches in a
+        race, so both would succeed in taking the same lock, and the race would be a false alarm.
         """
         serials = [int(serial) for serial, name in self._names.items() if name == serial]
         return (getpid(), max(serials)) if serials else None
 
     def additions(self, target: str, request: Request) -> dict[str, str]:
-        """Implements `Database.additions`, and leaves the names of the stores for `share`."""
+        """Returns the SQL scripts that create the shared cache table and fill it with the entries.
+
+        It also saves the names of the caches in `request.hints`, where `share` finds them.
+        """
         request.hints["stores"] = self._names
         return cache.additions(target, self._entries(), clock())
 
@@ -115,7 +130,11 @@ class Snapshot:
 
 
 def _pickled(backend: Any, data: bytes) -> bytes:
-    """Converts a stored value. A pickle is not loaded, as that runs the application's code."""
+    """Converts a value, as a cache backend has stored it, to a pickle.
+
+    A value that already is a pickle is returned without loading it, since loading could run the
+    application's code.
+    """
     serializer = getattr(backend, "serializer", pickle)
     if (
         serializer is pickle
@@ -126,7 +145,11 @@ def _pickled(backend: Any, data: bytes) -> bytes:
 
 
 def share(target: str, request: Request, connect: Callable[[], Any]) -> None:
-    """Makes the backends use the table, if the request has one. Call it in the paused fork."""
+    """Replaces the methods of cachelib's backends by ones that use the shared cache table.
+
+    It does nothing if no such table was set up for `request`. Call it only in the forked process
+    that replays the request, since it changes the classes permanently.
+    """
     if "stores" not in request.hints:
         return
     _Shared.connection, _Shared.names = cache.Connection(target, connect), request.hints["stores"]
@@ -143,10 +166,10 @@ def share(target: str, request: Request, connect: Callable[[], Any]) -> None:
 
 
 def _backends() -> set[type]:
-    """Returns the classes whose methods a race replaces.
+    """Returns the backend classes of cachelib and Flask-Caching that a race redirects to a table.
 
-    An application's own backend keeps its methods, which may add a prefix or use the database.
-    So does ``FileSystemCache``, since the requests of a race already share their files.
+    A backend that the application defines is not among them, since its methods may add a prefix or
+    use the database. Nor is ``FileSystemCache``, since racing requests already share their files.
     """
     kinds = [import_module("cachelib").BaseCache]
     for each in kinds:
@@ -161,7 +184,7 @@ def _backends() -> set[type]:
 
 
 class _Shared:
-    """The methods that the backends have in a race."""
+    """The methods that are copied into cachelib's backends, to make them use the shared table."""
 
     connection: cache.Connection
     names: dict[str, str]
@@ -189,7 +212,10 @@ class _Shared:
         return _store(self).delete(str(key))
 
     def inc(self, key: object, delta: int = 1) -> int:
-        """Is atomic for an integer, as in Redis. A missing key counts as 0."""
+        """Adds `delta` to an entry. As in Redis, this is atomic for an integer.
+
+        A missing key counts as 0.
+        """
         store, key = _store(self), str(key)
         if (total := store.increment(key, delta)) is not None:
             return total
@@ -213,8 +239,9 @@ class _Shared:
 
 def _store(backend: object) -> cache.Store:
     if serial := _serial(backend):
-        # A cache that is created during the request has another serial number in each test. Such
-        # caches share a store, since otherwise both requests of a pair would get the same lock.
+        # A cache that is created during the request is not in `names`, and has a different serial
+        # number in each test. Such caches are named after their class, so that they share their
+        # entries. Otherwise both racing requests could take the same lock.
         name = _Shared.names.get(serial, type(backend).__name__)
     else:
         prefix = getattr(backend, "key_prefix", "")
@@ -223,7 +250,11 @@ def _store(backend: object) -> cache.Store:
 
 
 def _is_over(backend: Any, timeout: float | timedelta | None) -> bool:
-    """Returns whether an entry expires at once. With 0 it never does, nor with -1 in Redis."""
+    """Returns whether an entry with this timeout expires immediately.
+
+    That is so only for a negative timeout in a ``SimpleCache``. A timeout of 0 means that the entry
+    never expires, and in Redis so does -1.
+    """
     timeout = backend.default_timeout if timeout is None else timeout
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     return sources.inherits(type(backend), *_SIMPLE) and seconds < 0

@@ -1,11 +1,16 @@
-"""Records every call from a test into the application that writes, like a request.
+"""Records the *direct calls* of a test, so that they can be raced like HTTP requests.
 
-In a race, the scan acts as the caller: it first loads the rows of the model objects that it passes.
-A function is left out if all its recorded callers hold a lock; see `locks`.
+A direct call is a call from a test to a function of the application, such as ``invoice.pay()``. It
+is recorded only if it writes to the database.
 
-A call begins at the outermost frame of the application, which may be that of a library's decorator
-such as ``atomic``. The process forks there. The rows are read only before the first write, since
-most calls have none, and the call has not changed them by then.
+In a race, the scan takes the place of the function's real caller: it first reloads the model
+objects among the arguments from the database. A function is skipped if all its other callers in the
+tests hold a lock; see `locks`.
+
+A call begins at the outermost frame of the application, or at the frame of a library's decorator
+around it, such as ``atomic``. The test process forks at that point, so that the call can be
+replayed. The rows of the database are read later, just before the first write. Most calls never
+write, and until then the call has not changed the rows.
 """
 
 from __future__ import annotations
@@ -29,30 +34,34 @@ from rowlock._scan.sources import Source
 
 METHOD = "call"
 
-# The packages that run a task or a command. Production may do so twice at once.
+# The packages that run a background task or a command-line command. Production may run the same
+# task or command twice at once.
 _RUNNERS = tuple(
     """celery click django.core.management django.tasks django_tasks dramatiq flask.cli
     flask.testing huey rq typer""".split()
 )
-# The test does not call what these modules run: a fixture, a part of a request or of a login, a
-# callback of `on_commit`, or a listener in the middle of a flush.
+# An application function that is called through one of these modules does not count as called by
+# the test. It is part of a fixture, of a request or a login of the test client, of an `on_commit`
+# callback, or of an event listener in the middle of a flush.
 _BARRIERS = tuple(
     """_pytest.fixtures django.db.backends django.test.client django.test.testcases
     sqlalchemy""".split()
 )
-# The variable that marks the frame of `Test.library_call`.
+# The name of a local variable that is put into the frame of a library function once that function
+# has written or locked rows. `Test.library_call` has the ID of that frame.
 _HAS_WRITTEN = "_rowlock_has_written"
 
-# The levels of containers and attributes in which model objects and sessions are looked for, and
-# the objects on each.
+# The limits of the search for model objects and sessions among the arguments of a call: how many
+# levels of containers and attributes it visits, and how many objects on each level.
 _DEPTH_MAX = 4
 _BREADTH_MAX = 1000
 
-# The calls of one function that are looked at in one test, which may have a loop, and how many of
-# them may write.
+# A test may call a function in a loop. These limit how many calls of one function are examined in
+# one test, and how many of those that write are recorded.
 _CALLS_PER_TEST = 16
 _WRITING_CALLS_PER_TEST = 4
 
+# The reasons for skipping a call, each with its remedy.
 _LOCKED = (
     "every request or call that runs it in the tests takes a lock first",
     "if production also runs it alone, scan its test alone",
@@ -64,26 +73,31 @@ _LOCKED_BY_TEST = (
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
-# The outermost frame of the running call.
+# The outermost frame of the call that is being recorded, if there is one.
 frame: FrameType | None = None
 _running: Call | None = None
 _in_this_test: collections.Counter[object] = collections.Counter()
 
 
 class Call(Request):
-    """A call of the application's code.
+    """A call from a test to a function of the application, which is raced like an HTTP request.
 
     Attributes:
-        target: The function or the class of the view, without its decorators.
-        arguments: The value of each parameter, with those in ``*args`` under their positions.
-        is_job: Whether it is a task or a command. Production calls any other function from its own
-            code or for a request, perhaps in a transaction.
-        request: The request of Django among its arguments. It is a view if it returns a response.
-        is_internal: Whether it is private, gets a session, leaves a commit to its caller or may run
-            under a lock of its test. Unless it is a job, it then relies on some caller.
+        target: The called function without its decorators, or the class of a class-based view.
+        arguments: The value of each parameter, by name. The values in ``*args`` have the keys "0",
+            "1" and so on.
+        is_job: Whether the function is a background task or a command, which production runs on its
+            own. Any other function is called by application code or for a request, perhaps within a
+            transaction.
+        request: The Django ``HttpRequest`` among the arguments, if there is one. The function then
+            counts as a view if it returns a response.
+        is_internal: Whether the function seems to be one step of a larger operation: it is private,
+            takes a SQLAlchemy session, leaves the commit to its caller, or may be running under a
+            lock that its test has taken. Unless it is a job, the report then says that a lock in
+            the real caller could prevent the race.
         is_async: Whether `invoke` returns a coroutine.
-        invoke: Calls the function again.
-        earlier_calls: How many calls of the function its test has recorded before it.
+        invoke: Calls the function again, with the same arguments.
+        earlier_calls: How many calls of the same function have been recorded earlier in this test.
     """
 
     def __init__(self, start: FrameType, target: FunctionType | type, caller: _Caller) -> None:
@@ -102,28 +116,41 @@ class Call(Request):
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
         self.earlier_calls = len(earlier)
-        # It may be refused because of that call, and then races against it.
+        # If an earlier call of the function has written, this one is recorded even if it does not
+        # write. For example, a test pays an invoice twice, and the second call is rejected. The two
+        # calls are then raced against each other.
         self._follows_write = any(each.fork for each in earlier)
 
     def needs_state(self, sql: str) -> bool:
         return (self._follows_write or may_write(sql)) and super().needs_state(sql)
 
     def _find_database(self) -> None:
-        """The first write decides."""
+        """Does nothing, because the rows are read later, by the ORM that sends the first write."""
 
     def give_way(self) -> None:
-        """The code that has sent a request is a helper of the test."""
+        """Stops recording this call, because it is sending an HTTP request through a test client.
+
+        Such a function is a helper of the test, so the request is recorded instead.
+        """
         abandon()
 
     def objects(self) -> Iterator[object]:
-        """Yields its arguments and their contents. A value may be lazy, so test only its type."""
+        """Yields the arguments, and the objects that they contain.
+
+        A value may be a lazy proxy, which `isinstance` or an attribute access would evaluate. So
+        examine it only through `type`.
+        """
         return _reachable(list(self.arguments.values()))
 
     def load_arguments(self, load: Callable[[], bool]) -> None:
-        """Runs the queries with which a caller would get the arguments, at the start of a run.
+        """Reloads the arguments from the database before a replayed call, as a real caller would.
 
-        `load` returns whether all rows still exist. Otherwise this raises `answers.MissingRow`.
-        Such a query can be the check of a race, so its call stack gets the function's definition.
+        `load` runs the queries, and returns whether all rows still exist. If they do not, this
+        raises `answers.MissingRow`.
+
+        One of these queries can be the stale read of a race, for which the report needs a line of
+        the application. So `load` is called through a stack frame that has the file, the name and
+        the ``def`` line of the target function.
         """
         if isinstance(self.target, FunctionType):
             code = self.target.__code__
@@ -142,11 +169,11 @@ class Call(Request):
         return {**super().message(), "caller": caller}
 
     def status_for(self, value: object) -> int:
-        """Returns the status with which it ends if it returns a value."""
+        """Returns the HTTP status code that represents a return of `value` from the function."""
         return answers.status_of(value) if self._has_result else answers.FINISHED
 
     def answer(self, run: Callable[[], object]) -> Response:
-        """Returns the response for what `run` returns or raises."""
+        """Calls `run`, and converts its result or its exception into an HTTP response."""
         try:
             value = run()
         except (Exception, SystemExit) as error:
@@ -159,24 +186,35 @@ class Call(Request):
 
 
 def begin_test() -> bool:
-    """Returns whether the calls of a test may use a database."""
+    """Resets the counts of calls for a new test, and returns whether any ORM is being observed.
+
+    Without an ORM, there is no point in watching the calls of the test.
+    """
     _in_this_test.clear()
     return bool(databases)
 
 
 def may_begin(code: CodeType) -> bool:
-    """Returns whether a call can ever begin with this code. It is asked for every function."""
+    """Returns whether a call from a test into the application can start with this code.
+
+    That is so for a function of the application, and for a library's wrapper that may decorate one.
+    It is not so for a generator, or for the body of a module or a class. This check runs for every
+    function that a test executes, so it has to be fast.
+    """
     flags = code.co_flags
     if flags & _GENERATOR or not flags & inspect.CO_OPTIMIZED:
         return False
     if (source := sources.of_file(code.co_filename)) is not Source.LIBRARY:
         return source is Source.APPLICATION
-    # The wrappers within Django's ORM run for every query, and are not applied to the application.
+    # The wrappers in Django's ORM run for every query, and never decorate application code.
     return _is_wrapper(code) and "/django/db/" not in code.co_filename
 
 
 def begin(start: FrameType) -> bool:
-    """Begins to record a call if the test has made it, and returns whether it has."""
+    """Starts to record the call in the new frame `start`, if the test has made that call.
+
+    Returns whether it is being recorded.
+    """
     global frame, _running
     # Most functions are not called by the test, and entering `guard` costs more than this check.
     if (caller := _caller(start)) is None:
@@ -185,7 +223,9 @@ def begin(start: FrameType) -> bool:
         if call := _recognize(start, caller):
             frame, _running = start, call.__enter__(start)
             held = [each for each in getattr(session.test, "own_locks", ()) if each()]
-            # A lock whose release is not observed may be gone by now, and so excuses no call.
+            # The scan does not see the release of some locks, such as a session-level advisory
+            # lock. The test may no longer hold such a lock, so the call is only marked as internal.
+            # It is skipped only for a lock that is certainly still held.
             call.is_internal |= bool(held)
             if not call.is_job and any(each is not locks.until_the_end for each in held):
                 call.skip(*_LOCKED_BY_TEST)
@@ -199,8 +239,8 @@ def begin(start: FrameType) -> bool:
 
 
 def end(value: object, *, has_raised: bool) -> None:
-    """Follows the return from `frame`."""
-    # A process that the call has forked returns too.
+    """Finishes recording the current call, which has returned `value` or raised an exception."""
+    # If the function has forked, it also returns in the child, where `session.test` is None.
     if (call := _running) is None or session.test is None:
         return
     try:
@@ -231,7 +271,14 @@ def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
 def note_other_statement(
     sql: str, sender: FrameType, transaction: Callable[[], locks.IsHeld] | None = None
 ) -> None:
-    """Like `recorder.record`, for a statement of a test that belongs to no request or call."""
+    """Notes an SQL statement that a test sends outside any recorded request or call.
+
+    A lock that the statement takes is remembered as a lock of the test. If the statement writes or
+    locks, the library function that has sent it is marked, so that callbacks which it runs
+    afterward are not recorded as calls of the test.
+
+    `sender` is the frame that sends the statement. `transaction` is as for `locks.taken_by`.
+    """
     is_held = None if may_write(sql) else locks.taken_by(sql, transaction)
     if is_held and session.test:
         session.test.own_locks.append(is_held)
@@ -240,14 +287,16 @@ def note_other_statement(
 
 
 def _note_library_call(inner: FrameType | None) -> None:
+    """Marks the library function through which the test has reached `inner` as having written."""
     if session.test and (outermost := _library_call(inner)):
-        # A reference would keep its objects alive after its return, and its ID may be reused.
+        # A reference to the frame would keep its variables alive after it has returned, so only its
+        # ID is stored. A later frame may get the same ID, but will lack the variable.
         session.test.library_call = id(outermost)
         outermost.f_locals[_HAS_WRITTEN] = True
 
 
 def abandon() -> None:
-    """Forgets the running call, if there is one."""
+    """Discards the recording of the call that is in progress, if there is one."""
     if (call := _running) is not None:
         call.statements.clear()
         _leave()
@@ -274,24 +323,27 @@ def _recognize(start: FrameType, caller: _Caller) -> Call | None:
     call = Call(start, target, caller)
     if call.earlier_calls >= _WRITING_CALLS_PER_TEST:
         return None
-    # A fork costs more than most calls.
+    # Recording a call forks the process, which is slower than most calls. So only the functions
+    # that have written in the first run of the tests are recorded in later ones.
     if session.writing_calls is not None and call.route not in session.writing_calls:
         return None
     return call
 
 
 class _Caller(NamedTuple):
-    """What lies between a test and a function that it calls."""
+    """Describes the libraries through which a test calls a function of the application."""
 
+    # Whether one of them runs tasks or commands, as Celery and Click do.
     is_runner: bool
-    # The classes of the exceptions after which a task is run again.
+    # The exception classes after which Celery runs the task again, from `autoretry_for`.
     retried: tuple[type, ...]
 
 
 class _Link(enum.Enum):
-    """The part that a module plays in the chain of calls from a test to a function."""
+    """The role of a module in the call stack between a test and a function of the application."""
 
-    # The application, or one of the `_BARRIERS`. What it calls is not called by the test.
+    # The application itself, or one of the `_BARRIERS`, such as pytest's fixture machinery. A
+    # function that such a module calls does not count as called by the test.
     BARRIER = enum.auto()
     TEST = enum.auto()
     RUNNER = enum.auto()
@@ -313,20 +365,28 @@ def _link_of_module(file: str, module: str | None) -> _Link:
 
 
 def _library_call(inner: FrameType | None) -> FrameType | None:
-    """Returns the frame through which the nearest test code or runner has reached `inner`."""
+    """Returns the frame of the outermost function between test code and the frame `inner`.
+
+    For example, if a test calls ``objects.create()`` and `inner` sends the ``INSERT``, that is the
+    frame of ``create``. A task runner counts as test code here. Returns None if there is no such
+    function.
+    """
     outermost = None
     while inner and _link(inner) not in (_Link.TEST, _Link.RUNNER):
         outermost, inner = inner, inner.f_back
-    # The variables of a module or a class are no place for a mark.
+    # The caller adds a variable to the frame. In the body of a module or a class, that would become
+    # an attribute which the application can see.
     is_function = outermost and outermost.f_code.co_flags & inspect.CO_OPTIMIZED
     return outermost if inner and is_function else None
 
 
 def _caller(start: FrameType) -> _Caller | None:
-    """Returns None unless the test calls the function, perhaps through helpers and libraries.
+    """Describes how the test has called the function in `start`, or returns None if it has not.
 
-    Such a library must not have written or locked yet. For example, ``objects.create`` calls a
-    model's ``save``, but production cannot run a receiver of ``post_save`` twice for one new row.
+    The call may pass through test helpers and libraries, but only if the library has not yet
+    written or locked rows. For example, a model's ``save`` that ``objects.create`` calls counts as
+    called by the test. A receiver of ``post_save`` does not, since production cannot run it twice
+    for one new row.
     """
     test = session.test
     outer, is_runner, retried = start.f_back, False, ()
@@ -347,7 +407,11 @@ def _caller(start: FrameType) -> _Caller | None:
 
 @functools.cache
 def _def_line(code: CodeType) -> int:
-    """Returns the line of ``def``. The first line of the code is that of its first decorator."""
+    """Returns the number of the line with a function's ``def``.
+
+    ``co_firstlineno`` differs from that, since it is the line of the first decorator. It is the
+    fallback if the source cannot be found.
+    """
     first = code.co_firstlineno
     try:
         with FileIO(code.co_filename) as file:
@@ -359,19 +423,28 @@ def _def_line(code: CodeType) -> int:
 
 
 def _is_wrapper(code: CodeType) -> bool:
-    """Returns whether a function has the form of those that decorators and ``as_view`` return."""
+    """Returns whether a function is a closure that takes ``*args``.
+
+    The wrappers that decorators and Django's ``as_view`` return have that form.
+    """
     return bool(code.co_flags & inspect.CO_VARARGS and set(code.co_freevars) - {"__class__"})
 
 
 def _function(start: FrameType) -> FunctionType:
-    """Returns a function like the one that runs in a frame, which does not refer to it."""
+    """Rebuilds the function that runs in a frame, from its code, its globals and its closure.
+
+    A frame does not expose the original function object.
+    """
     code, variables = start.f_code, start.f_locals
     cells = (CellType(variables[n]) if n in variables else CellType() for n in code.co_freevars)
     return FunctionType(code, start.f_globals, closure=tuple(cells))
 
 
 def _target(start: FrameType) -> FunctionType | type | None:
-    """Returns the function or the class of the application that a frame runs or wraps."""
+    """Returns the application's function or view class that a frame runs, or None.
+
+    If the frame runs a decorator's wrapper, the target is searched for in the wrapper's closure.
+    """
     seen: set[int] = set()
 
     def unwrap(candidate: object) -> FunctionType | type | None:
@@ -398,7 +471,7 @@ def _is_own_view(kind: Any) -> bool:
 
 
 def _owner(target: FunctionType | type, arguments: dict[str, object]) -> type | None:
-    """Returns the class on which a method is called."""
+    """Returns the class of ``self``, or ``cls``, if the target is a method."""
     if not isinstance(target, FunctionType) or not arguments:
         return None
     first, parameter = next(iter(arguments.values())), target.__code__.co_varnames[:1]
@@ -410,7 +483,7 @@ def _owner(target: FunctionType | type, arguments: dict[str, object]) -> type | 
 def _name(target: FunctionType | type, arguments: dict[str, object]) -> str:
     owner = _owner(target, arguments)
     own = owner and next((k for k in owner.__mro__ if sources.of_class(k) is not Source.TEST), None)
-    # Celery makes a class of a task, which has the name of the function.
+    # Celery turns a task function into a class of the same name, which is not repeated here.
     if own and own.__name__ != target.__name__ and hasattr(own, target.__name__):
         return f"{own.__module__}.{own.__name__}.{target.__name__}"
     return f"{target.__module__}.{target.__name__}"
@@ -429,7 +502,11 @@ def _parameters(start: FrameType) -> tuple[dict[str, object], tuple[Any, ...], d
 
 
 def _arguments(start: FrameType, target: FunctionType | type) -> dict[str, object]:
-    """Uses the names of the target, which tell a password. Those of a decorator do not."""
+    """Returns the arguments of the call in the frame `start`, by the names of the parameters.
+
+    The names are those of `target`, and not of a decorator's wrapper, which has only ``*args``. A
+    name such as ``password`` shows that a value has to be masked in the report.
+    """
     positional, rest, keywords = _parameters(start)
     code = target.__code__ if isinstance(target, FunctionType) else start.f_code
     names = itertools.chain(code.co_varnames[: code.co_argcount], map(str, itertools.count()))
@@ -446,7 +523,10 @@ def _is_django_request(value: object) -> bool:
 
 
 def _reachable(level: list[object]) -> Iterator[object]:
-    """Yields some values, and the contents of containers and of the project's own objects."""
+    """Yields the given objects, and what they contain, up to a fixed depth and breadth.
+
+    It looks only into containers, bound methods and instances of the project's own classes.
+    """
     for _ in range(_DEPTH_MAX):
         yield from level
         level = gc.get_referents(*(each for each in level if _is_open(type(each))))[:_BREADTH_MAX]

@@ -1,4 +1,8 @@
-"""The client of ``rowlock scan --capture``, whose protocol is in ``pipeline/src/scan``."""
+"""The connection from a test process to the ``rowlock scan --capture`` process.
+
+Both sides send one JSON object per line over a Unix socket. ``pipeline/src/scan/protocol.rs``
+describes the messages.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from typing import Any
 
 from rowlock._scan.guard import is_interruption, text_of
 
-# Bound here, since tests replace the attributes of modules.
+# These are bound at import time, because a test may replace the attributes of modules by mocks.
 _Socket = _socket.socket
 _encode, _decode = json.JSONEncoder().encode, json.JSONDecoder().decode
 
@@ -20,18 +24,22 @@ _STATE_TIMEOUT_SECONDS = 120
 
 
 class ScanError(Exception):
-    """The command has refused a message, or cannot be reached."""
+    """The ``rowlock`` process has answered a message with an error, or cannot be reached."""
 
 
 class Client:
-    """A connection that is opened on first use, and again after an interrupted exchange.
+    """A connection to the ``rowlock`` process.
+
+    It is opened on first use, and opened again if an exception has interrupted an exchange.
 
     Attributes:
-        directory: Holds the sockets of the command and of the forks.
-        owner: The process whose end makes the forks exit.
-        filter: The seccomp filter for a paused fork, if the command can supervise its children.
-        is_confined: Whether the command gives those children a private view of the files.
-        failure: Why the command cannot be reached, once that has happened.
+        directory: Contains the socket of ``rowlock``, and those of the forks that replay requests.
+        owner: The ID of the process whose end makes those forks exit. That is the test runner that
+            the user has started, or ``rowlock`` if it has started the tests again.
+        filter: The seccomp filter that each fork installs, if ``rowlock`` can supervise the system
+            calls of the fork's children.
+        is_confined: Whether ``rowlock`` redirects the file changes of those children to copies.
+        failure: The reason why ``rowlock`` cannot be reached, once the connection has been lost.
     """
 
     def __init__(self, directory: Path, owner: int) -> None:
@@ -44,18 +52,26 @@ class Client:
         self._greeting: dict[str, Any] = {}
 
     def greeting(self) -> dict[str, Any]:
-        """Returns the first message of the command, which describes this pass."""
+        """Returns the first message from ``rowlock``, which says what to record and how."""
         with self._connection(_STATE_TIMEOUT_SECONDS):
             return self._greeting
 
     def target(self) -> str | None:
-        """Returns the database that ``--on`` names."""
+        """Returns the kind of database that the user has chosen with ``--on``, if any."""
         return self.greeting()["database"]  # type: ignore[no-any-return]
 
     def send(
         self, message: Mapping[str, object], answer: Callable[[Any], object] | None = None
     ) -> Any:
-        """Returns the final reply. Only a message that leads to questions has a time limit."""
+        """Sends a message to ``rowlock``, and returns its reply.
+
+        Before it replies, ``rowlock`` may ask questions, for example for the rows of a query.
+        `answer` is called with each of them. The exchange has a timeout only if `answer` is given,
+        since the reply to another message may have to wait for races to finish.
+
+        Raises:
+            ScanError: If the reply is an error, or the connection is lost.
+        """
         with self._connection(_STATE_TIMEOUT_SECONDS if answer else None) as socket:
             while True:
                 socket.sendall(_encode(message).encode() + b"\n")
@@ -93,7 +109,8 @@ class Client:
             yield self._socket
         except BaseException as error:
             self.close()
-            # The `TimeoutError` of a test's time limit is an `OSError` too.
+            # A test's time limit may raise `TimeoutError` here. That is an `OSError` too, but it
+            # has to reach the test, and does not mean that the connection was lost.
             if is_interruption(error) or not isinstance(error, (OSError, ValueError)):
                 raise
             self.failure = f"the connection to rowlock was lost ({error})"

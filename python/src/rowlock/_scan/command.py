@@ -1,4 +1,4 @@
-"""Runs ``rowlock scan --capture`` beside the tests."""
+"""Starts and stops the ``rowlock scan --capture`` process, which runs beside the tests."""
 
 from __future__ import annotations
 
@@ -31,23 +31,25 @@ _VERDICTS = {
     _FOR_REVIEW: "has found new races",
 }
 
-# Bound here, since tests replace the attributes of modules.
+# This is bound at import time, because a test may replace `time.sleep` by a mock.
 _sleep = time.sleep
 
 
 class Command:
-    """The running command.
+    """A running ``rowlock scan --capture`` process, which races the requests and writes the report.
 
     Attributes:
-        directory: Holds its socket and those of the forks.
+        directory: A temporary directory with its socket, and the sockets of the forks that replay
+            requests.
     """
 
     def __init__(self, arguments: Sequence[str], project: Path) -> None:
-        """Starts it in the directory `project`, or raises `RowlockError`."""
+        """Starts ``rowlock`` in the directory `project`, or raises `RowlockError`."""
         binary = find_binary()
         self._prints_text = not any(each.startswith("--format=") for each in arguments)
         self.directory = Path(tempfile.mkdtemp(prefix="rowlock-"))
-        # Removes the directory if this process is killed. The tests would see a signal handler.
+        # This shell removes the directory when its standard input closes, which happens even if
+        # this process is killed. A signal handler is not used, because the tests could notice it.
         self._janitor = subprocess.Popen(
             ["/bin/sh", "-c", 'read _; rm -rf "$0"', self.directory],
             cwd="/",
@@ -68,7 +70,7 @@ class Command:
             )
 
     def connect(self) -> client.Client:
-        """Waits until it listens, or raises `RowlockError`."""
+        """Waits until ``rowlock`` listens on its socket, or raises `RowlockError`."""
         socket = self.directory / client.SOCKET
         for _ in range(int(_START_SECONDS / _POLL_SECONDS)):
             if socket.exists() or self._process.poll() is not None:
@@ -85,18 +87,24 @@ class Command:
     ) -> tuple[int, list[str]]:
         """Waits for the races, and returns the exit status and the lines of the report.
 
-        `remarks` come from the processes that have run tests, and `runner` names their program.
-        `invocation` tells the command how to run them again; see `passes.invocation`.
+        Args:
+            remarks: The summary from each process that has run tests.
+            runner: How messages refer to the program that has run the tests, such as "pytest".
+            invocation: How ``rowlock`` can start that program again; see `passes.invocation`.
         """
         problems = sorted({problem for each in remarks for problem in each.problems})
-        # The races of direct calls must not hide that every request has gone unseen.
+        # If the tests use a web framework that cannot be recorded, the scan may still have raced
+        # the functions that they call directly. It must not pass although it has seen no HTTP
+        # request.
         blind_spots = []
         if not any(each.has_used_client for each in remarks):
             blind_spots = sorted({each.blind_spot for each in remarks if each.blind_spot})
         try:
-            # They quote exceptions, and only the command knows the secrets.
+            # The problems quote exceptions, which may contain secrets. Only `rowlock` can mask
+            # those.
             problems = self._client.send({"type": "sanitize", "lines": problems})
-            # The command writes the report, which must not look complete, least of all in a file.
+            # `rowlock` writes the report, perhaps to a file that is read without this output. So
+            # the report itself has to say that it is incomplete.
             problem = None
             if problems or blind_spots:
                 problem = f"not all tests could be recorded; the output of {runner} says why"
@@ -111,7 +119,7 @@ class Command:
         if status != 0 and status not in _VERDICTS:
             problems = [f"rowlock exited with status {status}"]
         elif status == _INCONCLUSIVE and not any(each.has_statements for each in remarks):
-            # The command can only guess why it has got nothing.
+            # No SQL was recorded. `rowlock` does not know why, but the test processes do.
             obstacle = max(remarks, key=lambda each: (each.has_requests, each.has_tests)).obstacle
             lines = [obstacle] if self._prints_text else [*lines, obstacle]
             problems = [each for each in problems if each != obstacle]
@@ -123,17 +131,18 @@ class Command:
         return _INCONCLUSIVE if status or problems else 0, lines
 
     def abandon(self) -> list[str]:
-        """Interrupts the races, and returns the lines of the report on those so far."""
+        """Interrupts the races, and returns the lines of the report on those that have finished."""
         self._interrupt()
         return self._lines() or ["The scan was interrupted."]
 
     def _lines(self) -> list[str]:
         text = (self.directory / "report").read_text(encoding="utf-8", errors="replace")
-        # `splitlines` would also break at U+2028, and so could start a workflow command.
+        # `splitlines` would also split at U+2028. Text from the application could then start a
+        # line, and GitHub Actions executes a line that starts with `::` as a workflow command.
         return text.removesuffix("\n").split("\n") if text else []
 
     def _interrupt(self) -> None:
-        """Gives the command a chance to stop the servers that it has started."""
+        """Ends ``rowlock``, after giving it some time to stop the servers that it has started."""
         try:
             self._process.send_signal(signal.SIGINT)
             self._process.wait(_STOP_SECONDS)
@@ -144,7 +153,7 @@ class Command:
             self._process.wait()
 
     def stop(self) -> None:
-        """Ends the command and the forks. It may be called again."""
+        """Ends ``rowlock`` and the forks that replay requests. Calling it twice is harmless."""
         with contextlib.suppress(FileNotFoundError), open(self.directory / paused.ALIVE) as alive:
             try:
                 self._interrupt()
@@ -152,6 +161,7 @@ class Command:
                 shutil.rmtree(self.directory, ignore_errors=True)
                 with self._janitor:
                     self._janitor.kill()
+            # Each fork holds a shared lock on this file until it exits.
             for _ in range(int(_STOP_SECONDS / _POLL_SECONDS)):
                 with contextlib.suppress(BlockingIOError):
                     fcntl.flock(alive, fcntl.LOCK_EX | fcntl.LOCK_NB)

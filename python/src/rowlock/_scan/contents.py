@@ -1,4 +1,8 @@
-"""The parts of a request in which the command looks for secrets. It alone decides what one is."""
+"""Collects the parts of a request that may contain secrets, such as its headers and its body.
+
+They are sent to the ``rowlock`` process, which decides which values are secrets, and masks those in
+its output.
+"""
 
 from __future__ import annotations
 
@@ -11,26 +15,29 @@ from typing import Any
 
 from rowlock._scan.guard import text_of
 
-# Secrets are not looked for beyond this.
+# Only this many bytes of a body are searched for secrets.
 _BODY_BYTES_MAX = 1 << 20
 
 # A name and its value.
 _Variable = tuple[str | bytes, str | bytes]
 
-# The variables that the command has seen. It remembers the secrets in them, so each is sent once.
+# The environment variables and settings that have been sent to `rowlock`. It remembers the secrets
+# in them, so each is sent only once.
 _sent_variables: set[_Variable] = set()
 
 
 @dataclass
 class Contents:
-    """What a request has carried, and the configuration that the application had meanwhile.
+    """The data of a request and the application's configuration, which may contain secrets.
 
     Attributes:
-        bodies: The body, in each form in which the framework has it.
+        bodies: The body of the request, once for each form in which the framework has it, such as
+            raw bytes and parsed form fields.
         headers: The headers of the request and of its response.
-        parameters: The parameters of the route.
+        parameters: The path parameters, by name.
         variables: The environment variables, and the settings of the application.
-        choices: The strings that the models list as the only valid ones for some column.
+        choices: The strings that the models list as the only valid values of some column, as with
+            Django's ``choices``.
     """
 
     query: str | bytes = ""
@@ -41,7 +48,7 @@ class Contents:
     choices: set[str] = field(default_factory=set)
 
     def add_wsgi(self, environ: Mapping[str, Any]) -> None:
-        """Adds a WSGI environment, without moving in the stream of the body."""
+        """Adds the query, headers and body of a WSGI request, without consuming the body."""
         self.query = environ.get("QUERY_STRING") or ""
         for key, value in environ.items():
             if key.startswith("HTTP_"):
@@ -53,11 +60,11 @@ class Contents:
                 self.bodies.append(each.getvalue())
 
     def add_settings(self, settings: Iterable[tuple[object, object]]) -> None:
-        # A subclass could be lazy, and run code of the application.
+        # A subclass of `str` could be a lazy string, whose use runs code of the application.
         self.variables |= {(k, v) for k, v in settings if type(v) is str and type(k) is str}
 
     def add_environment(self) -> None:
-        """Adds the variables, which a test may have set since the command started."""
+        """Adds the environment variables, since a test may have set some that ``rowlock`` lacks."""
         # This is the storage behind `os.environ`, which would decode every variable each time.
         self.variables.update(posix.environ.items())
 
@@ -75,7 +82,10 @@ class Contents:
 
 
 def _text(value: object) -> str:
-    """Returns valid Unicode. Other objects are left out, as converting one could run a query."""
+    """Converts a string, bytes or a UUID to valid Unicode.
+
+    Any other object becomes an empty string, because converting it could run a query.
+    """
     if isinstance(value, (str, uuid.UUID)):
         value = text_of(value).encode(errors="replace")
     return value.decode(errors="replace") if isinstance(value, bytes) else ""

@@ -1,4 +1,7 @@
-"""The adapter for Django: its handler, which every test client uses, and its ORM."""
+"""Records and replays the requests and the SQL of a Django application.
+
+It hooks into Django's request handler, which every test client uses, and into its ORM.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ _DRIVERS = {
     "mysql": "mysqlclient",
 }
 
-# The versions for which a schema is generated without asking a server.
+# The server versions that Django is told to assume when it generates a schema without connecting.
 _POSTGRES_VERSION = 150000
 _MYSQL_VERSIONS = {"mysql": "8.4.0", "mariadb": "10.11.0-MariaDB"}
 
@@ -93,7 +96,8 @@ def install() -> None:
     for backend in {_MEMORY_CACHE, *(each["BACKEND"] for each in configured)}:
         with contextlib.suppress(ImportError):
             observe_locks(import_string(backend))
-    # The races may need another driver than the tests. `_backend` reports one that is missing.
+    # The races may need another driver than the tests, for example if the tests use SQLite. It is
+    # imported now, while no test has mocks in place. `_backend` reports a missing driver later.
     for vendor in _DRIVERS:
         with contextlib.suppress(Exception):
             import_module(f"django.db.backends.{vendor}.base")
@@ -127,7 +131,8 @@ async def _handle_async(handler: Any, request: Any) -> Any:
         with recorded.guard():
             recorded.identify(request.method, request.path)
             if recorded.is_wanted:
-                # The test's connection belongs to the thread that runs synchronous code.
+                # The rows have to be read on the test's database connection, which belongs to the
+                # thread that runs synchronous code.
                 await sync_to_async(recorded.pause)(replay)
         try:
             response = await _get_response_async(handler, request)
@@ -150,7 +155,8 @@ def _replay_call(call: Call, arguments: Arguments) -> Response:
     is_view = call.hints.get("is_view")
 
     def load_user() -> bool:
-        # The test has put such objects into the request in place of the middleware.
+        # No middleware runs when a test calls a view directly, so the test has set attributes such
+        # as `request.user` itself. Each model object among them is reloaded.
         return not call.request or all(map(_reload_user, list(vars(call.request).values())))
 
     def invoke() -> Any:
@@ -175,13 +181,14 @@ def _replay_call(call: Call, arguments: Arguments) -> Response:
     try:
         return _read(response.render())
     except Exception:
-        # The test has not rendered it, and its template may need what a middleware provides.
+        # The test may never have rendered this response, and its template may need something that
+        # only a middleware provides.
         return Response(response.status_code)
 
 
 def _is_non_atomic(view: Any) -> bool:
     """Returns whether a function or a class has the decorator ``non_atomic_requests``."""
-    # The module has the function with its decorators.
+    # `view` is the undecorated function. The decorated one has the same name in its module.
     decorated = vars(sys.modules[view.__module__]).get(view.__name__, view)
     owners = (view, decorated, getattr(view, "dispatch", None))
     return any(DEFAULT_DB_ALIAS in getattr(each, "_non_atomic_requests", ()) for each in owners)
@@ -195,8 +202,11 @@ def _read(response: Any) -> Response:
 
 
 def _read_stream(response: Any) -> bytes:
-    """Reads a streaming response as a server would. The test has its own, in another process."""
-    # Such a stream ends only when its client disconnects.
+    """Reads the body of a streaming response, as a web server would.
+
+    This runs in a fork that replays the request, so it does not consume the test's own response.
+    """
+    # A stream of server-sent events ends only when its client disconnects.
     if response.get("Content-Type", "").startswith("text/event-stream"):
         return b""
     body = bytearray()
@@ -206,21 +216,25 @@ def _read_stream(response: Any) -> bytes:
             if len(body) > BODY_BYTES_MAX:
                 break
     except Exception:
-        # A server has sent the status by now.
+        # A web server would already have sent the status, so the error only truncates the body.
         traceback.print_exc()
     return bytes(body)
 
 
 def _reload_user(user: Any) -> bool:
-    """Reads a model object that the test has given a request, and returns whether it may log in.
+    """Reloads a user, or another model object, that the test has attached to a request.
 
-    Production reads it in each request. With the test's object, even requests that run one after
-    another would overwrite each other's changes to the user, which would hide that race.
+    Returns false if the row has been deleted or the user has been deactivated, so that
+    authentication would now fail. Any value other than a saved model object is ignored.
+
+    Production reads the user in each request. With the test's stale object, even requests that run
+    one after another would overwrite each other's changes to the user. A race with that outcome
+    would then look correct.
     """
     if not issubclass(type(user), Model) or user._state.adding:
         return True
     was_active = getattr(user, "is_active", True)
-    # Tests often grant these without saving them.
+    # Tests often set these flags without saving the user, so they are set again after the reload.
     rights = {name: True for name in ("is_staff", "is_superuser") if vars(user).get(name)}
     try:
         user.refresh_from_db()
@@ -240,8 +254,9 @@ def _describe(recorded: Request, request: Any) -> None:
 
 
 def _add_settings(recorded: Request) -> None:
-    """Adds the configuration of the application: its settings, and the choices of its models."""
-    # Reading a deprecated setting would warn. Each override refers to the settings below it.
+    """Adds Django's settings, and the ``choices`` of all model fields, to a recorded request."""
+    # The settings are read with `vars`, because reading a deprecated one as an attribute warns.
+    # Each `override_settings` adds a layer, whose `default_settings` is the layer below it.
     layer = settings._wrapped
     while layer is not None:
         recorded.contents.add_settings(vars(layer).items())
@@ -259,7 +274,8 @@ def _choices(model: Any) -> list[str]:
 
 def _add_contents(recorded: Request, request: Any) -> None:
     recorded.contents.add_wsgi(request.META)
-    # REST framework's `force_authenticate` takes the place of a header that tells users apart.
+    # The scan distinguishes users by the headers of their requests. REST framework's
+    # `force_authenticate` sends no header, so one is made up from the user's primary key.
     if user := getattr(request, "_force_auth_user", None):
         recorded.contents.headers.append(("forced-user", text_of(getattr(user, "pk", ""))))
     recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
@@ -330,7 +346,10 @@ def _record_statement(cursor: Any, sql: Any) -> None:
 
 
 def _text(cursor: Any, sql: Any, sender: FrameType) -> str:
-    """Returns a statement with its ``select_for_update``, which Django leaves out on SQLite."""
+    """Returns the text of a statement, with ``FOR UPDATE`` added if Django has omitted it.
+
+    Django ignores ``select_for_update`` on SQLite, but the races run on a server, where it locks.
+    """
     text = sql if isinstance(sql, str) else text_of(sql, repr)
     frame = sender if cursor.db.vendor == "sqlite" else None
     while frame and frame.f_code.co_name == "execute":
@@ -340,19 +359,27 @@ def _text(cursor: Any, sql: Any, sender: FrameType) -> str:
 
 
 def _atomic_blocks(connection: Any) -> list[Any]:
-    """Returns the open blocks, except those of ``TestCase``. They are unknown before Django 4.1."""
+    """Returns the open ``atomic`` blocks, except those that ``TestCase`` wraps around a test.
+
+    Before Django 4.1, the blocks cannot be told apart, and the list is empty.
+    """
     blocks = getattr(connection, "atomic_blocks", ())
     return [each for each in blocks if not getattr(each, "_from_testcase", True)]
 
 
 def _needs_outer_transaction(connection: Any, sql: str) -> bool:
-    """Returns whether a statement locks rows although only ``TestCase`` has begun a transaction."""
+    """Returns whether a statement takes a transaction's lock outside any ``atomic`` block.
+
+    The blocks of ``TestCase`` do not count. For example, a function with a bare
+    ``select_for_update`` works in such a test, but in production its caller has to open a
+    transaction.
+    """
     is_outside = hasattr(connection, "atomic_blocks") and not _atomic_blocks(connection)
     return is_outside and locks.is_for_transaction(sql)
 
 
 def _transaction(connection: Any) -> locks.IsHeld:
-    """Returns a function that tells whether the present transaction is still open."""
+    """Returns a function that reports, when called later, if the current transaction is open."""
     blocks = _atomic_blocks(connection)
     return (lambda: blocks[0] in connection.atomic_blocks) if blocks else locks.until_the_end
 
@@ -369,7 +396,7 @@ def _is_default_database(connection: Any) -> bool:
 
 class _Orm(Database):
     def __init__(self) -> None:
-        # The latest direct call, and the entries of the caches before it.
+        # The function call that was recorded last, and the entries that the caches had before it.
         self._cached: tuple[Call | None, list[cache.Entry]] = None, []
         self._arguments = Arguments(())
 
@@ -390,7 +417,8 @@ class _Orm(Database):
         if session.is_noting or not settings.configured or not call.is_wanted:
             return
         self._arguments = Arguments(call.objects())
-        # By its first write, the call may have taken a lock in the cache.
+        # The database rows are read just before the first write. That would be too late for the
+        # caches, since the call may take a lock with `cache.add` before it writes.
         self._cached = call, django_cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
@@ -401,11 +429,16 @@ class _Orm(Database):
         elif call.request:
             call.hints["is_atomic"] = bool(has_atomic_requests and not _is_non_atomic(call.target))
         else:
-            # Production may call it only in a transaction, without which races would be invented.
+            # Production may always call this function within a transaction. Replaying it without
+            # one could report races that cannot happen.
             call.hints["is_atomic"] = bool(has_atomic_requests or _atomic_blocks(connection))
 
     def compare_arguments(self, call: Request) -> None:
-        """Tells the fork which fields of the arguments to load. The call has not written yet."""
+        """Notes which fields of the model objects among a call's arguments a replay has to reload.
+
+        Those are the fields that are equal to their rows. It has to run before the call's first
+        write.
+        """
         unchanged = call.hints["unchanged_fields"] = self._arguments.unchanged_fields(self.query)
         call.hints["loads_arguments"] = any(unchanged)
 
@@ -443,7 +476,7 @@ class _Orm(Database):
 
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
         for each in connections.all():
-            # A service file or `OPTIONS` may decide where the driver connects to.
+            # Ask the open connection, since a service file or `OPTIONS` may override the address.
             if each.vendor == "postgresql" and each.connection and not each.connection.closed:
                 yield "postgres", each.connection.info.host, each.connection.info.port
                 continue
@@ -478,14 +511,17 @@ class _Orm(Database):
                     editor.create_model(model)
         script = "\n".join(editor.collected_sql)
         if (connection.vendor, target) == ("sqlite", "postgres"):
-            # Without a unique index that only a migration creates, races would be invented. The
-            # names that Django generates end in `_uniq`, and their length depends on the database.
+            # Copy the unique indexes that a migration has created but no model declares. Without
+            # them, the scan would report duplicates that the real schema prevents. Names that end
+            # in `_uniq` are generated by Django from a model, and are truncated differently for
+            # each database, so they cannot be looked up in the script.
             rows = self.query("SELECT name, tbl_name, sql FROM sqlite_master WHERE type = 'index'")
             for name, table, sql in (map(str, row) for row in rows):
                 is_known = f'"{name}"' in script or name.endswith("_uniq") or table in tables
                 if sql.startswith("CREATE UNIQUE") and not is_known:
                     script += f"\n{sql};"
-            # SQLite has the microseconds, which PostgreSQL would take for seconds.
+            # On SQLite, Django stores a duration as a number of microseconds, which PostgreSQL
+            # would read as seconds.
             conversions = [
                 (model._meta.db_table, field.column, f"\"{field.column}\" || ' microseconds'")
                 for model in models
@@ -506,7 +542,8 @@ class _Orm(Database):
         return cache.additions(target, cached, clock())
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
-        # A traceback should not end in this module.
+        # Remove the recording hook, so that this module does not appear in the call stacks of a
+        # race.
         CursorWrapper._execute_with_wrappers = _execute
         _django.preload(target)
         _load(target, request.hints)
@@ -515,12 +552,14 @@ class _Orm(Database):
             each["OPTIONS"] = {k: v for k, v in each["OPTIONS"].items() if k != "pool"}
         if session.has_atomic_requests:
             connections.settings[DEFAULT_DB_ALIAS]["ATOMIC_REQUESTS"] = True
-        # An exception becomes a 500, as in production, but its mail is no effect of the request.
+        # An exception becomes a 500, as in production. Django must not mail it to the admins, since
+        # that mail would be counted as a side effect of the request.
         settings.DEBUG_PROPAGATE_EXCEPTIONS, settings.ADMINS = False, []
         got_request_exception.connect(_print_exception)
         _report_effects()
         django_cache.install(target)
-        # Every run begins with `_django.redirect`, whose new connections have no atomic blocks.
+        # Nothing is left to do before each replay. Every forked child already calls
+        # `_django.redirect`, which gives it new connections without the test's `atomic` blocks.
         return lambda: None
 
 
@@ -528,7 +567,7 @@ _orm = _Orm()
 
 
 def _backend(target: str) -> Any:
-    """Returns the module of the backend with which the races run."""
+    """Returns Django's backend module for `target`, the database on which the races run."""
     connection, vendor = connections[DEFAULT_DB_ALIAS], vendor_of(target)
     own = connection.settings_dict["ENGINE"]
     try:
@@ -582,7 +621,10 @@ def _mysql_literal(value: object) -> str:
 
 
 def _load(target: str, hints: dict[str, Any]) -> None:
-    """Fills the caches that the request would fill in each run."""
+    """Loads the driver, the URL patterns and the templates that a request needs.
+
+    Django loads these on first use. Doing it once here saves each forked replay from repeating it.
+    """
     from django.forms.renderers import get_default_renderer
 
     with contextlib.suppress(Exception):
@@ -614,5 +656,6 @@ def _report_effects() -> None:
 
     locmem.EmailBackend.send_messages = send_and_report
     if signals := sys.modules.get("django.contrib.auth.signals"):
-        # The command knows this text as `LOGIN_EVENT`, and does not count it for a rival.
+        # `RIVAL_EXEMPTIONS` in pipeline/src/scan/spec.rs has the same text. It ignores this event
+        # in a race between two different users, since both of them may log in.
         signals.user_logged_in.connect(lambda **_: report("user logged in"), weak=False)

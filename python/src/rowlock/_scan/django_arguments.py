@@ -1,8 +1,10 @@
-"""Loads the model objects among the arguments of a direct call again, as its caller would.
+"""Reloads the model objects among a function's arguments before a race calls that function.
 
-With the objects of the test, even two calls that follow each other would work on the same old
-values, and a race would not differ from that. A field that the test has changed without saving it
-is an input of the call, and keeps its value.
+A real caller would have read these objects from the database just before the call. With the test's
+stale objects, even two calls that run one after another would both start from the same old values.
+A lost update would then look like the correct result.
+
+A field that the test has changed without saving it is an input of the call, and keeps its value.
 """
 
 from __future__ import annotations
@@ -25,15 +27,15 @@ Fetch = Callable[[str, object], Iterable[Sequence[object]]]
 
 
 class Arguments:
-    """The saved model objects that a call gets, including their cached relations."""
+    """The saved model objects among the arguments of a call, and their cached related objects."""
 
     def __init__(self, objects: Iterable[object]) -> None:
-        """Copies their values. It runs when the call begins, just before the fork."""
+        """Copies the values of the objects' fields, before the call can change them."""
         pending: list[Any] = list(objects)
         self._querysets = [each for each in pending if issubclass(type(each), QuerySet)]
         found = {}
         for each in pending:
-            # An object whose `__init__` is the call has no state yet.
+            # If the called function is the model's `__init__`, the object has no `_state` yet.
             if issubclass(type(each), Model) and "_state" in vars(each) and id(each) not in found:
                 found[id(each)] = each
                 pending += each._state.fields_cache.values()
@@ -44,21 +46,25 @@ class Arguments:
         ]
 
     def unchanged_fields(self, fetch: Fetch) -> list[list[str]]:
-        """Returns for each object the fields that were equal to its row when the call began.
+        """Returns, for each object, the fields that matched its row when the call began.
 
-        It runs in the test, before the first write of the call.
+        The test has changed the other fields without saving them. This runs in the test process,
+        and must run before the call's first write.
         """
         try:
             return [_unchanged(*each, fetch) for each in self._saved]
         except Exception as error:
             if is_interruption(error):
                 raise
-            # A custom field runs code of the application.
+            # Any error is possible, since a custom field runs code of the application.
             reason = f"the rows of its arguments could not be read ({type(error).__name__})"
             raise Skip(reason, "add a test of the request or the task that calls it") from None
 
     def load(self, unchanged: list[list[str]]) -> bool:
-        """Reads the `unchanged_fields` in a run. Returns false if a row has been deleted."""
+        """Reloads fields of the objects from the database, before the call is replayed.
+
+        `unchanged` is the result of `unchanged_fields`. Returns false if a row has been deleted.
+        """
         for queryset in self._querysets:
             queryset._result_cache, queryset._prefetch_done = None, False
         by_model = collections.defaultdict(list)
@@ -78,7 +84,7 @@ class Arguments:
 
 def _unchanged(instance: Any, key: object, values: dict[str, object], fetch: Fetch) -> list[str]:
     compiler = _compiler(type(instance), [key], list(values))
-    # The test may count the queries of the ORM.
+    # `fetch` bypasses the ORM's cursor, since the test may count the queries that go through it.
     row = next(iter(compiler.results_iter([fetch(*compiler.as_sql())])), ())
     names = []
     for (name, value), stored in zip(values.items(), row, strict=False):
@@ -92,7 +98,10 @@ def _unchanged(instance: Any, key: object, values: dict[str, object], fetch: Fet
 
 
 def _values(instance: Any) -> dict[str, object]:
-    """Returns the fields that an object has loaded. It uses no descriptor, which could query."""
+    """Returns a copy of the values of the fields that a model object has loaded.
+
+    It reads ``__dict__``, because accessing a deferred field as an attribute would send a query.
+    """
     names = (field.attname for field in instance._meta.concrete_fields)
     return {name: _copy(vars(instance)[name]) for name in names if name in vars(instance)}
 
@@ -105,7 +114,10 @@ def _copy(value: Any) -> object:
 
 
 def _compiler(model: Any, keys: list[object], columns: list[str]) -> Any:
-    """Builds a query without a manager, which may hide rows or be a mock."""
+    """Builds a query for the rows with these primary keys.
+
+    It bypasses the model's manager, which may filter out rows or be a mock.
+    """
     query = Query(model)
     query.add_q(Q(pk__in=keys) if len(keys) > 1 else Q(pk=keys[0]))
     query.set_values(columns)
@@ -114,7 +126,11 @@ def _compiler(model: Any, keys: list[object], columns: list[str]) -> Any:
 
 
 def _update(instance: Any, values: dict[str, object]) -> None:
-    """Unlike ``refresh_from_db``, this keeps the related objects that the test has prepared."""
+    """Sets fields of a model object to the values that have been read from its row.
+
+    Unlike ``refresh_from_db``, it keeps a cached related object, which the test may have modified,
+    unless the foreign key has changed.
+    """
     own = vars(instance)
     own.pop("_prefetched_objects_cache", None)
     for field in instance._meta.concrete_fields:

@@ -1,4 +1,4 @@
-"""Replaces Django's caches in a race by the table of `cache`."""
+"""Makes racing requests share Django's caches, through the database table of the module `cache`."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ Query = Callable[[str], Iterable[Sequence[Any]]]
 
 
 def is_sending() -> bool:
-    """Returns whether the current statement comes from Django's database cache.
+    """Returns whether the SQL statement that is being sent comes from Django's ``DatabaseCache``.
 
-    A race replaces that cache like any other, so it will not send the statement.
+    Such a statement is not recorded. A race replaces that backend like any other, so the replayed
+    request will not send the statement.
     """
     frame: FrameType | None = sys._getframe()
     backend = vars(db)
@@ -77,7 +78,10 @@ def _entries_in_table(table: str, query: Query) -> list[Entry]:
 
 
 def install(target: str) -> None:
-    """Changes the classes of the backends, since the application may hold on to their instances."""
+    """Makes all configured cache backends keep their entries in the shared table.
+
+    It replaces the methods of their classes, since the application may already hold instances.
+    """
     _Shared.connection = Connection(target, _connect)
     for each in settings.CACHES.values():
         backend = import_string(each["BACKEND"])
@@ -135,9 +139,10 @@ class _Shared(BaseCache):  # type: ignore[misc]
 
 
 def _connect() -> Any:
-    # A report names the first connection after its request, and numbers the others.
+    # A report names a request's first connection after the request, and numbers the others. So the
+    # application's own connection is opened before that of the cache.
     with contextlib.suppress(SynchronousOnlyOperation):
         connections[DEFAULT_DB_ALIAS].ensure_connection()
-    # The driver's own connection also works where Django forbids blocking calls.
+    # Use the driver directly, since Django's wrapper rejects blocking calls in asynchronous code.
     wrapper = connections.create_connection(DEFAULT_DB_ALIAS)
     return wrapper.Database.connect(**wrapper.get_connection_params())

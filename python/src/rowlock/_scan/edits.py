@@ -1,8 +1,9 @@
 """Finds the functions that a pull request changes, by comparing syntax trees.
 
 Comments, docstrings, formatting and the position of a function in its file do not count. A function
-has changed if its body, its parameters or its decorators have, or the header of its class, or a
-constant, an import or an attribute of a class in its module that it names.
+has changed if its body, its parameters or its decorators have changed, or the bases or decorators
+of its class. It has also changed if it uses a constant, an import or a class attribute of its
+module whose definition has changed.
 """
 
 from __future__ import annotations
@@ -22,20 +23,24 @@ from typing import Any, NamedTuple
 from rowlock._scan import sources
 
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+# The names of decorators that cache the result of a function.
 _CACHES = {"cache", "cached", "cached_property", "lru_cache", "memoize"}
-# A Python application only sends these files to a browser.
+# Changes to these files are ignored, since a Python application only serves them to a browser.
 _SCRIPTS = (".js", ".jsx", ".mjs", ".svelte", ".ts", ".tsx", ".vue")
 
 
 class _Function(NamedTuple):
-    """A definition, without the functions that are nested in it.
+    """The definition of a function or a method, without the functions that are nested in it.
 
     Attributes:
-        name: Its name after those of the classes and functions around it, such as ``Order.pay``.
-        line: The line of its first decorator or else its own, as in ``co_firstlineno``.
-        tree: A dump of its syntax tree, and of the headers of its classes.
-        variables: The names that it uses. An attribute, as in ``self.limit``, begins with a dot.
-        is_cached: Whether a decorator may keep its result for other requests.
+        name: Its name, qualified by the classes and functions around it, such as ``Order.pay``.
+        line: The line of its first decorator or else of its ``def``, as in ``co_firstlineno``.
+        tree: A dump of its syntax tree, and of the ``class`` statements around it without their
+            bodies.
+        variables: The names that it reads. An attribute has a leading dot, so ``self.limit`` gives
+            ``self`` and ``.limit``.
+        is_cached: Whether it has a caching decorator. A request can then depend on its result
+            without running it.
     """
 
     name: str
@@ -46,11 +51,11 @@ class _Function(NamedTuple):
 
 
 class _Module(ast.NodeTransformer):
-    """Takes a module apart.
+    """Splits the source of a module into parts that can be compared with another version.
 
     Attributes:
         functions: All its functions and methods.
-        bindings: The statements that assign or import each global name or attribute of a class.
+        bindings: For each global name or class attribute, the statements that assign or import it.
         rest: A dump of the other code that runs when it is imported, such as the fields of models.
     """
 
@@ -76,7 +81,10 @@ class _Module(ast.NodeTransformer):
                     self.bindings[prefix + name].append(ast.dump(statement))
 
     def visit(self, node: ast.AST) -> Any:
-        """Returns what remains of a node, or None."""
+        """Moves functions and imports out of the tree, and drops docstrings.
+
+        Returns what remains of the node, or None if nothing does.
+        """
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
             return None
         if isinstance(node, (ast.Import, ast.ImportFrom)) and not self._names:
@@ -98,7 +106,11 @@ class _Module(ast.NodeTransformer):
         return None if isinstance(node, _FUNCTIONS) else node
 
     def _take_import(self, node: ast.Import | ast.ImportFrom) -> ast.AST | None:
-        """Keeps the names that the module does not use, as in an import that connects signals."""
+        """Adds an import to `bindings`, and returns a node with only the names that are unused.
+
+        An unused name is imported for its side effects, such as connecting signal handlers. It
+        therefore stays in the tree, with the other code that runs at import time.
+        """
         origin = f"{node.level} {node.module}" if isinstance(node, ast.ImportFrom) else ""
         unused = []
         for alias in node.names:
@@ -120,10 +132,12 @@ class Difference(NamedTuple):
     """How two versions of a module differ.
 
     Attributes:
-        functions: The names of the new and the changed functions, by their lines.
-        has_others: Whether anything else has changed. That includes a removed function, which may
-            have overridden another, and one whose result is cached.
-        constants: The changed constants, which other modules may import.
+        functions: The names of the new and the changed functions, by their first lines.
+        has_others: Whether there is a change that may affect a request which runs none of those
+            functions. Examples are module-level code, a removed function, which may have overridden
+            another, and a changed function whose result is cached.
+        constants: The upper-case global names whose definitions have changed. Other modules may
+            import them.
         removed: The names of the functions that only the old version has.
     """
 
@@ -152,17 +166,21 @@ def compare(before: bytes, after: bytes) -> Difference:
 
 
 class Edits:
-    """The changes of the application since the base.
+    """The changes that a pull request makes to the application's code.
 
     Attributes:
-        lines: The first lines of the changed functions in all files. Nearly every call of another
-            function can be dismissed by these alone.
-        constants: The changed global names in capitals. A function of any module of the application
-            that names one has changed too.
+        lines: The first line numbers of the changed functions in all files. A lookup in this set
+            rules out nearly every unchanged function, without resolving the path of its file.
+        constants: The upper-case global names whose definitions have changed. Any function of the
+            application that uses such a name counts as changed too.
     """
 
     def __init__(self, files: Iterable[Sequence[Any]] = ()) -> None:
-        """Each file is a path, and the path of its content in the base unless it is new."""
+        """Compares each changed file with its version before the pull request.
+
+        Each item of `files` is a pair: the path of the file, and the path of a copy of its old
+        content, or None if the file is new.
+        """
         self._functions: dict[tuple[str | None, int], str] = {}
         self._removed: list[str] = []
         self._modules: list[Path] = []
@@ -173,7 +191,7 @@ class Edits:
                 self._has_others |= not path.endswith(_SCRIPTS)
                 continue
             changed, has_others, constants, removed = compare(_read(original), _read(path))
-            # The command accepts only valid Unicode.
+            # The name is sent to `rowlock` as JSON, which has to be valid Unicode.
             file = os.path.relpath(path).encode(errors="backslashreplace").decode()
             self._removed += [f"{name} in {file}" for name in removed]
             self._has_others |= has_others
@@ -187,11 +205,16 @@ class Edits:
         return self._has_others or bool(self._functions)
 
     def function(self, code: CodeType) -> str | None:
-        """Returns the name and the file of a changed function, or a changed constant in it."""
+        """Returns a description of the change that affects a function, or None if there is none.
+
+        That is a text such as ``Order.pay in shop/models.py`` if the function itself has changed,
+        or the name of a changed constant that it uses.
+        """
         file, line = code.co_filename, code.co_firstlineno
         if line in self.lines and (name := self._functions.get((sources.normalize(file), line))):
             return name
-        # A module that is still being imported cannot be classified yet.
+        # The body of a module is ignored. `is_application` looks at a module's global variables and
+        # caches its result, so it must not be called while the module is still being imported.
         is_function = code.co_flags & inspect.CO_OPTIMIZED
         if self.constants and is_function and (named := self.constants.intersection(code.co_names)):
             return min(named) if sources.is_application(file) else None
@@ -202,7 +225,7 @@ class Edits:
         return {"functions": functions, "has_others": self._has_others}
 
     def problems(self) -> Iterator[str]:
-        """Names a changed module if the tests have imported an installed copy in its place."""
+        """Yields an error message if the tests import an installed copy of a changed module."""
         for path in self._modules:
             top = path.parent
             while (top / "__init__.py").exists():

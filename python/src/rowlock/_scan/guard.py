@@ -7,9 +7,10 @@ work under `guard`, and the function that it wraps outside of it::
         note(arguments)
     return original(arguments)
 
-The wrapped function then runs exactly once, and its exceptions are never caught. `Recording` takes
-the `failures` after each test, skips the requests of that test, and makes the scan incomplete.
-A warning under `guard` is dropped, since the test may record warnings or turn them into errors.
+The wrapped function then runs exactly once, and its exceptions are never caught. An exception under
+`guard` is suppressed and added to `failures`. After each test, `Recording` collects those, skips
+the requests of that test, and reports the scan as incomplete. A warning under `guard` is dropped,
+since the test may record warnings or turn them into errors.
 
 This module runs while a test has its mocks in place, so it calls no function of another module.
 """
@@ -27,28 +28,37 @@ _PACKAGE = __file__.removesuffix("_scan/guard.py")
 
 
 class Failure(NamedTuple):
-    """An exception in a hook. The exception itself would keep the objects of its test alive.
+    """Identifies an exception that was raised in the scan's own code during a test.
+
+    The exception itself is not stored, since its traceback would keep the test's objects alive.
 
     Attributes:
-        kind: The name of its class.
-        place: The innermost line of the scan, such as ``rowlock/_scan/sources.py:66``.
+        kind: The name of the exception's class.
+        place: The innermost line of this package in the traceback, such as
+            ``rowlock/_scan/sources.py:66``.
     """
 
     kind: str
     place: str
 
 
-# The failures since the last call of `take_failures`, each with its first message.
+# The exceptions in the scan's own code since the last call of `take_failures`, each with the
+# message of its first occurrence.
 failures: dict[Failure, str] = {}
 
-# For each `guard` that this thread or task is within, the list of warning filters that it changed.
+# One entry for each `with guard:` block that this thread or task is in. The entry is the list of
+# warning filters into which that block has inserted `_IGNORE`.
 _entered: ContextVar[tuple[list[Any], ...]] = ContextVar("guards", default=())
 # Since Python 3.14, a context may have filters of its own.
 _get_filters = getattr(warnings, "_get_filters", lambda: warnings.filters)
 
 
 class _WithinGuard:
-    """The pattern of a warning filter that leaves the test's other threads and tasks alone."""
+    """Takes the place of the message pattern in a warning filter, and matches only under `guard`.
+
+    The filters are global, so a real pattern would also hide warnings of the test's other threads
+    and tasks.
+    """
 
     def match(self, _: str) -> bool:
         return bool(_entered.get())
@@ -59,7 +69,8 @@ _IGNORE = ("ignore", _WithinGuard(), Warning, None, 0)
 
 class _Guard:
     def __enter__(self) -> None:
-        # `warnings.catch_warnings` would make the test repeat its earlier warnings.
+        # `warnings.catch_warnings` would reset Python's record of the warnings that it has already
+        # shown, so the test would get them again.
         filters: Any = _get_filters()
         filters.insert(0, _IGNORE)
         _entered.set((*_entered.get(), filters))
@@ -77,10 +88,13 @@ guard = _Guard()
 
 
 def contain(error: BaseException) -> bool:
-    """Remembers an exception that a hook has caught, or returns false if it `is_interruption`.
+    """Adds an exception from the scan's own code to `failures`, and returns true.
+
+    If the exception is meant for the test, as `KeyboardInterrupt` is, this only returns false, and
+    the caller has to raise it again.
 
     A hook that runs for every function call uses this in an ``except`` clause, which unlike
-    `guard` costs nothing until there is an exception.
+    ``with guard`` adds no overhead until there is an exception.
     """
     if is_interruption(error):
         return False
@@ -94,7 +108,7 @@ def contain(error: BaseException) -> bool:
 
 
 def is_interruption(error: BaseException) -> bool:
-    """Returns whether an exception is meant for the test, and only happened to arrive in a hook.
+    """Returns whether an exception is meant for the test, although the scan's code received it.
 
     Those are `KeyboardInterrupt`, `SystemExit`, the cancellation of a task, and whatever a signal
     handler raises, such as the `TimeoutError` of a time limit.
@@ -137,9 +151,10 @@ def _place(entry: TracebackType) -> str:
 
 
 def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
-    """Python passes a signal handler the frame that it interrupts, perhaps in ``*args``.
+    """Returns whether `frame` seems to run a signal handler that has interrupted `caller`.
 
-    Other variables do not count, since many libraries look up the frame of their caller.
+    Python passes a signal handler the interrupted frame as an argument, perhaps in ``*args``. Other
+    local variables are not examined, since many libraries look up the frame of their caller.
     """
     code, variables = frame.f_code, frame.f_locals
     if code.co_filename.startswith(_PACKAGE):
@@ -152,5 +167,8 @@ def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
 
 
 def _message(error: BaseException) -> str:
-    """Returns the first line. In the others, SQLAlchemy lists the parameters of a statement."""
+    """Returns the first line of an exception's message.
+
+    In the later lines, SQLAlchemy lists the parameters of a statement, which may be secrets.
+    """
     return text_of(error, fallback="").strip().partition("\n")[0]

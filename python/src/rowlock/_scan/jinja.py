@@ -1,6 +1,7 @@
-"""Saves each run from compiling the Jinja templates that its request has compiled in the test.
+"""Lets a replayed request reuse the Jinja templates that were compiled for it in the test.
 
-A run still asks the application's loader for the source, since a loader may read the database.
+Each replay runs in a new fork, and would otherwise compile them again. It still asks the
+application's loader for the source, since a loader may read the database.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from typing import Any
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import preloaders, session
 
-# In a fork, the code of each template by its name, its file and its source.
+# The compiled code of each template, by its name, its file and its source. It is filled only in a
+# fork that replays a request. None means that the template has to be compiled again.
 _compiled: dict[tuple[str, str, str], CodeType | None] = {}
 
 
@@ -46,6 +48,7 @@ def install() -> None:
 def _preload(hints: dict[str, Any]) -> None:
     for key, data in hints.get("jinja", ()):
         code = marshal.loads(bytes.fromhex(data))
-        # Two environments with other settings may share a file.
+        # Two Jinja environments with different settings may compile the same file differently.
+        # Neither result is reused then.
         if _compiled.setdefault(tuple(key), code) != code:
             _compiled[tuple(key)] = None

@@ -1,18 +1,21 @@
-"""Starts the program of the tests again, for a later pass of a scan.
+"""Starts the test runner again, when a scan needs to run some tests another time.
 
-The command runs this file as a script, with the arguments that ``python`` had in the first pass.
-It imports nothing of its package, because pytest warns about a plugin that is already imported.
+``rowlock`` runs this file as a script, with the arguments that ``python`` had when the user started
+the tests. It imports nothing of its package, because pytest warns about a plugin that is already
+imported.
 
-On the base of a change, the tests run in a copy of the project. An editable installation would
-still import the original, and the base would then seem to have every new race. So each import from
-the original is redirected to the copy.
+To learn whether a race is new, a scan of a pull request also runs tests on the code before the
+change, in a copy of the project. An editable installation would still import the changed code, so
+every new race would seem to have existed before. Each import from the original directory is
+therefore redirected to the copy.
 """
 
 import os
 import sys
 
 if __name__ == "__main__" and sys.path[0] == os.path.dirname(os.path.realpath(__file__)):
-    # This directory has modules with names such as `django`.
+    # Python has put this script's directory on the path, where a module such as `django.py` would
+    # shadow the real library.
     sys.path[0] = os.getcwd()
 
 import importlib.util
@@ -22,11 +25,14 @@ from collections.abc import Sequence
 from importlib.machinery import ModuleSpec
 from typing import Any
 
-# Holds a JSON object with the command's `socket`, its process as the `owner`, and as `moved` the
-# original and the copy of the project if the pass runs on the base.
+# The environment variable that `rowlock` sets when it starts the tests again. It has a JSON object,
+# in which `socket` is the path of `rowlock`'s socket and `owner` is its process ID. If the tests
+# are to run on the code before a pull request, `moved` has the directories of the project and of
+# its copy.
 VARIABLE = "ROWLOCK_PASS"
 
-# What these directories hold is the same in both versions, even if they lie within the project.
+# The Python installation, the virtual environment and this package. Imports from them are never
+# redirected to the copy of the project, even if they lie within the project's directory.
 _SHARED = (sys.prefix, sys.base_prefix, os.path.dirname(os.path.dirname(__file__)))
 
 
@@ -47,7 +53,7 @@ class Redirection:
         sys.meta_path.insert(0, self)
 
     def counterpart(self, path: str) -> str:
-        """Returns the path in the copy, or `path` itself if that is no file of the project."""
+        """Maps a path in the project to its copy, and returns any other path unchanged."""
         real = os.path.realpath(path)
         is_shared = "site-packages" in real.split("/")
         is_shared |= any(_is_within(real, each) for each in self._shared)
@@ -75,7 +81,10 @@ class Redirection:
 
 
 def run(words: Sequence[str]) -> None:
-    """Does what ``python`` does with these arguments: ``-m MODULE`` or a script, and its own."""
+    """Runs a program in this process, as ``python`` would with the arguments `words`.
+
+    Those are ``-m MODULE`` or the path of a script, followed by the program's own arguments.
+    """
     if words[0] == "-m":
         sys.argv = list(words[1:])
         runpy.run_module(words[1], run_name="__main__", alter_sys=True)

@@ -1,8 +1,9 @@
-"""Finds the functions that run under a lock which one of their callers has taken.
+"""Finds the functions that the application only calls while it holds a lock.
 
-A test may call such a function directly, without the lock. A race of that call would be a false
-alarm. The first pass therefore notes, for each write, which of the running functions were entered
-with a lock.
+For example, a view locks an order with ``FOR UPDATE`` and then calls ``apply_discount``. A test may
+call ``apply_discount`` directly, without the lock, and a race of that call would be a false alarm.
+So for each write in the first run of the tests, the scan notes which functions on the call stack
+were entered while a lock was already held.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ from types import FrameType
 
 from rowlock._scan import sources
 
-# Matches the tokens that take a lock, and skips the strings, quoted names and comments before them.
-# The adapters add the clause to a query if its ORM has left it out for SQLite.
+# Matches the SQL that takes a lock, in one of the named groups. It also matches strings, quoted
+# names and comments, so that their contents are skipped. ORMs omit `FOR UPDATE` on SQLite, but the
+# scan's hooks add it to the recorded text.
 _TOKENS = re.compile(
     r"""
     '[^']*' | "[^"]*" | `[^`]*` | --.* | /\*(?s:.*?)\*/
@@ -25,21 +27,29 @@ _TOKENS = re.compile(
     re.VERBOSE,
 )
 
+# A function that returns whether a particular lock is still held.
 IsHeld = Callable[[], bool]
 
-# The `sources.place` of a function that was running during a write, that of the directly called
-# function around it if there is one, and whether the former was entered with a lock.
+# Describes a function that was on the call stack during a write. The items are its `sources.place`;
+# the place of the function that the test called directly to get there, or "" in an HTTP request, a
+# task or a command; and whether a lock was already held when the function was entered.
 Visit = tuple[str, str, bool]
 
 
 def until_the_end() -> bool:
-    """Stands for a lock whose release is not observed."""
+    """The `IsHeld` function of a lock whose release the scan cannot observe.
+
+    Such a lock, for example a session-level advisory lock, is assumed to be held from then on.
+    """
     return True
 
 
 @functools.lru_cache(maxsize=1024)
 def _search(sql: str) -> re.Match[str] | None:
-    """Returns the first clause or call that takes a lock. An ORM often repeats the same text."""
+    """Returns the first clause or function call in a statement that takes a lock.
+
+    The result is cached, since an ORM often sends the same text again.
+    """
     return next((each for each in _TOKENS.finditer(sql.lower()) if each.lastgroup), None)
 
 
@@ -49,9 +59,11 @@ def is_for_transaction(sql: str) -> bool:
 
 
 def taken_by(sql: str, transaction: Callable[[], IsHeld] | None) -> IsHeld | None:
-    """Returns None unless a statement locks rows or takes an advisory lock.
+    """If a statement takes a lock, returns a function that reports whether that is still held.
 
-    `transaction` returns a function that tells whether the present transaction is still open.
+    The lock is a row lock or an advisory lock. For any other statement, the result is None.
+    `transaction` is called for a lock that ends with the current transaction. It returns a function
+    that reports whether that transaction is still open.
     """
     if (found := _search(sql)) is None:
         return None
@@ -59,17 +71,21 @@ def taken_by(sql: str, transaction: Callable[[], IsHeld] | None) -> IsHeld | Non
 
 
 class Locks:
-    """The locks of one request.
+    """Tracks the locks that one request takes, and the functions that write while it holds them.
 
     Attributes:
-        outer: The place of the function, if the request is a direct call that a lock can excuse.
-        visits: The functions within which the request has written.
+        outer: If the request is a test's direct call of a function, the `sources.place` of that
+            function. It is empty for an HTTP request, a task or a command, which are never skipped
+            because of a caller's lock.
+        visits: The functions that were on the call stack during the request's writes, each with
+            whether it was entered while a lock was held.
     """
 
     def __init__(self) -> None:
         self.outer = ""
         self.visits: set[Visit] = set()
-        # Each lock by its statement or its key in a cache, with the functions that were running.
+        # The locks, by their SQL statement or their cache key. Each has a function that reports
+        # whether it is still held, and the functions that were on the stack when it was taken.
         self._taken: dict[str, tuple[IsHeld, set[str]]] = {}
 
     def take(self, name: str, is_held: IsHeld, stack: Iterable[str]) -> None:
@@ -86,9 +102,10 @@ class Locks:
 
 
 def always_locked(visits: Collection[Visit]) -> set[str]:
-    """Returns the functions that every recorded caller enters with a lock.
+    """Returns the functions that are entered with a lock held in every recorded call path.
 
-    A test may call one of these directly. What that call runs counts as locked too.
+    A test may also call such a function directly, without the lock. The functions that it calls in
+    that case still count as locked, since production would hold the lock there too.
     """
     found: set[str] = set()
     while True:
@@ -99,7 +116,10 @@ def always_locked(visits: Collection[Visit]) -> set[str]:
 
 
 def running_functions(frame: FrameType | None, outer: FrameType | None) -> Iterator[str]:
-    """Yields the places of the application's frames from `frame` up to, but without, `outer`."""
+    """Yields the `sources.place` of each application function on a call stack.
+
+    It begins at `frame`, and stops before `outer`.
+    """
     while frame is not None and frame is not outer:
         if sources.is_application(frame.f_code.co_filename):
             yield sources.place(frame.f_code)

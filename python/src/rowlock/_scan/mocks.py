@@ -1,9 +1,12 @@
-"""Turns the calls of the mocks that a test inspects into effects of a race.
+"""Reports calls of a test's mocks as side effects, which a race must not duplicate.
 
-A test replaces a payment or a task queue by a mock, and asserts how it was called. A mock that
-merely answers a question, such as a clock, may be called any number of times.
+For example, a test replaces a payment provider or a task queue by a mock, and asserts how it was
+called. If racing requests call that mock twice, the customer would be charged twice. Only the mocks
+whose calls the test inspects count. One that merely supplies a value, such as a clock, may be
+called any number of times.
 
-Which mocks a test inspects is known only after it, so the forks learn that from their hints.
+Which mocks a test inspects is known only when it has ended. The forks that replay its requests were
+made before that, so they get this information later, through `Request.hints`.
 """
 
 from __future__ import annotations
@@ -23,26 +26,29 @@ from rowlock._scan.recorder import Test, preloaders, session
 
 _MODULES = ("unittest.mock", "mock.mock")
 
-# Every `assert_*` method reads one of these. The second kind also lists the calls of children.
+# The attributes in which a mock records its calls. Every `assert_*` method reads one of them. Those
+# in `_FAMILY_RECORDS` also list the calls of child mocks.
 _OWN_RECORDS = "called call_count call_args call_args_list await_count await_args await_args_list"
 _FAMILY_RECORDS = "mock_calls method_calls"
-# The methods of a mock that read them in order to add a call.
+# The methods of a mock that read its call records only in order to add a call. Such a read does not
+# mean that the test inspects the mock.
 _BOOKKEEPERS = ("_increment_mock_call", "_execute_mock_call")
 
 _LOGGING = frozenset(
     "critical debug error exception fatal getLogger get_logger info log print warn warning".split()
 )
 
-# The attribute in which a mock keeps the name of what it replaces.
+# The attribute in which the scan stores, on a mock, the name of what `patch` has replaced with it.
 _TARGET = "_rowlock_target"
 
 _installed: set[str] = set()
-# In a fork, how many more calls of each mock are effects, by its key.
+# In a fork that replays a request: how many more calls of each mock are reported as side effects,
+# by the mock's `_key`.
 _allowances: dict[str, float] = {}
 
 
 def install() -> None:
-    """Hooks into the libraries of mocks that have been imported so far."""
+    """Hooks into ``unittest.mock`` and ``mock``, if they have been imported by now."""
     for name in _MODULES:
         if name in sys.modules and name not in _installed:
             if not _installed:
@@ -57,7 +63,11 @@ def install() -> None:
 
 
 def effects(test: Test) -> dict[str, float]:
-    """Returns the key of each mock whose calls are effects, and how many of one request count."""
+    """Returns the mocks whose calls count as side effects when a test's requests are replayed.
+
+    Those are the mocks that a request has called and the test has inspected. The result maps the
+    key of each to the maximum number of calls that are reported for one request.
+    """
     counts: dict[str, int] = {}
     called: dict[str, Any] = {}
     for request in test.requests:
@@ -65,7 +75,8 @@ def effects(test: Test) -> dict[str, float]:
             counts[key] = max(count, counts.get(key, 0))
         called.update(request.mock_calls)
     return {
-        # A request that retries after a conflict asks again, so its further calls are in order.
+        # A mock with a configured result may only supply data, which a request that retries after a
+        # conflict rightly fetches again. So calls beyond the number in the test do not count.
         key: counts[key] if _answers(mock) else float("inf")
         for key, mock in called.items()
         if _is_inspected(test, mock)
@@ -103,7 +114,7 @@ def _watch_records(module: ModuleType) -> None:
 
     for name in f"{_OWN_RECORDS} {_FAMILY_RECORDS}".split():
         owner = module.AsyncMockMixin if name.startswith("await") else module.NonCallableMock
-        # Only `method_calls` is no property.
+        # All of these are properties already, except `method_calls`, for which `get` returns None.
         setattr(owner, name, watched(name, vars(owner).get(name)))
 
 
@@ -123,13 +134,17 @@ def _watch_patches(module: ModuleType) -> None:
 
 
 def _target(patch: Any) -> str:
-    """Names what an active patch replaces, with the class or the object that it belongs to."""
+    """Returns the name of the attribute that an active ``patch`` replaces.
+
+    Unless it belongs to a module, it is qualified by its class or its object, as in ``Queue.put``.
+    """
     name: str = patch.attribute
     if issubclass(type(patch.target), ModuleType):
         return name
     if issubclass(type(patch.target), type):
         return f"{patch.target.__name__}.{name}"
-    # An object has a name only if `patch` was given a path, which its getter then holds.
+    # The name of an instance is known only if `patch` was given a dotted path, which is then the
+    # argument of `patch.getter`. Otherwise the name of its class is used.
     [path] = getattr(patch.getter, "args", [type(patch.target).__name__])
     return f"{path.rpartition('.')[2]}.{name}"
 
@@ -141,15 +156,20 @@ def _lineage(mock: Any) -> list[Any]:
 
 
 def _full_name(mock: Any) -> str:
-    """Returns a name such as ``client().send``. A test may have named the root with any object."""
+    """Returns the path from a mock's outermost ancestor to it, such as ``client().send``."""
     *children, root = _lineage(mock)
     steps = (each._mock_new_name for each in reversed(children))
     path = "".join(step if step == "()" else f".{step}" for step in steps)
+    # A test may pass any object as the `name` of a mock.
     return text_of(root._mock_name or "mock") + path
 
 
 def _key(mock: Any) -> str:
-    """Identifies a mock in all forks. A child mock may be created only during the request."""
+    """Returns a string that identifies a mock both in the test process and in its forks.
+
+    It uses the ID of the outermost ancestor, because a child mock may be created after the fork,
+    and then has a different ID in each process.
+    """
     return f"{id(_lineage(mock)[-1])} {_full_name(mock)}"
 
 
@@ -158,7 +178,8 @@ def _is_inspected(test: Test, mock: Any) -> bool:
         return True
     if any((id(each), True) in test.inspected for each in _lineage(mock)):
         return True
-    # With `autospec`, a function has the records as plain attributes, whose use cannot be seen.
+    # A function that is mocked with `autospec` has its call records as plain attributes, whose
+    # reads cannot be observed. So look for their names in the code of the test instead.
     names = set(test.function.co_names if test.function else ())
     records = f"{_OWN_RECORDS} {_FAMILY_RECORDS}".split()
     return mock._mock_delegate is not None and not names.isdisjoint(records)
@@ -172,7 +193,7 @@ def _result(mock: Any) -> object:
 
 
 def _answers(mock: Any) -> bool:
-    """Returns whether the test has told a mock what to return."""
+    """Returns whether the test has given a mock a ``return_value`` or a ``side_effect``."""
     return _result(mock) is not None or mock.side_effect is not None
 
 
@@ -180,7 +201,7 @@ def _may_be_effect(mock: Any, *, has_arguments: bool) -> bool:
     name = _full_name(mock).rpartition(".")[2]
     if name in _LOGGING or name.startswith("__"):
         return False
-    # A spy passes the call on, so the effects of the real function are seen.
+    # A spy calls the real function, whose own side effects are observed instead.
     if mock._mock_wraps is not None or hasattr(mock._mock_delegate, "spy_return"):
         return False
     is_clock = issubclass(type(_result(mock)), datetime.date)
@@ -196,7 +217,10 @@ def _replay_call(mock: Any, caller: FrameType | None) -> None:
 
 
 def _repeat_last_answer(mock: Any) -> None:
-    """A list in `side_effect` is as long as the test needs it, and a race may need more."""
+    """Makes a mock whose ``side_effect`` is a list repeat the last item when the list runs out.
+
+    The list has only as many items as the test needs, and a request may make more calls in a race.
+    """
     remaining = getattr(mock.side_effect, "__dict__", {}).get("obj", mock.side_effect)
     if type(remaining) in (type(iter([])), type(iter(()))):
         if answers := remaining.__reduce__()[1][0]:
@@ -204,7 +228,11 @@ def _repeat_last_answer(mock: Any) -> None:
 
 
 def _name(mock: Any, caller: FrameType | None) -> str:
-    """Returns the name of what it replaces, its own, or else that of a variable that holds it."""
+    """Returns the name by which a report refers to a mock.
+
+    That is the name of what it replaces, or else its own name, or else the name of a variable that
+    refers to it.
+    """
     name = _full_name(mock)
     root = _lineage(mock)[-1]
     own = _full_name(root)
@@ -214,7 +242,10 @@ def _name(mock: Any, caller: FrameType | None) -> str:
 
 
 def _variables(mock: Any, caller: FrameType | None) -> Iterator[str]:
-    """Yields the names by which its caller, and then the test, know a mock."""
+    """Yields the names of the variables that refer to a mock.
+
+    It searches the globals of the code that calls the mock, and then the test's local variables.
+    """
     while caller and caller.f_globals.get("__name__") in _MODULES:
         caller = caller.f_back
     scopes = [caller.f_globals] if caller else []

@@ -1,8 +1,9 @@
-"""The part that this process plays in a scan, which runs the tests several times.
+"""Supports the repeated runs of the tests in a scan, each of which is called a *pass*.
 
-The first *pass* is the run that the user has started. It only *notes* the statements of each
-request. The command then starts the same program again, and tells it which tests to run and to
-*record*, with their rows and their forks. See ``pipeline/src/scan/passes.rs``.
+The first pass is the one that the user has started. It only *notes* the SQL statements of each
+request, which is cheap. The ``rowlock`` process then starts the same program again, and tells it
+which tests to run and to *record*. Recording captures the database rows before each request, and
+forks the process so that the request can be replayed. See ``pipeline/src/scan/passes.rs``.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from rowlock._scan.client import Client
 
 
 class LaterPass:
-    """A pass that the command has started."""
+    """A repeated run of some tests, which ``rowlock`` has started after the user's own run."""
 
     def __init__(self, instructions: str) -> None:
         fields = json.loads(instructions)
@@ -35,21 +36,29 @@ class LaterPass:
 
     @staticmethod
     def take() -> LaterPass | None:
-        """Returns None in the first pass. A program that a test starts is no pass at all."""
+        """Returns None unless ``rowlock`` has started this process to run tests again.
+
+        It removes the environment variable that shows this, so that the programs which a test
+        starts do not inherit it.
+        """
         instructions = os.environ.pop(launch.VARIABLE, None)
         return LaterPass(instructions) if instructions else None
 
     def end(self, problems: Sequence[str]) -> None:
-        """Tells the command that the tests have run.
+        """Tells ``rowlock`` that the tests have run, and why some may not have been recorded.
 
-        If this is never called, the command reports that they have not, and quotes their output.
+        If this is never called, ``rowlock`` reports that the tests did not run, and quotes their
+        output.
         """
         end = {"problem": "; ".join(problems) or None, "foreign_import": self._foreign_import()}
         self.client.send({"type": "end", **end})
         self.client.close()
 
     def _foreign_import(self) -> str | None:
-        """Returns a file of the working directory that the base has imported, if there is one."""
+        """Returns a file of the changed project that these tests have imported by mistake, if any.
+
+        This applies only if they run on a copy of the project as it was before a pull request.
+        """
         if not self._moved:
             return None
         redirection = launch.Redirection(*self._moved)
@@ -60,9 +69,11 @@ class LaterPass:
 
 
 def _avoid_kept_databases() -> None:
-    """Gives the base a test database of its own if Django is to keep one, as with ``--reuse-db``.
+    """Makes Django create a separate test database instead of reusing a kept one.
 
-    The kept database has the tables of the change, and the base must neither see nor migrate them.
+    This is for tests that run on the code before a pull request. A database that is kept between
+    test runs, as with ``--reuse-db``, has the schema of the pull request. The older code must
+    neither use nor migrate it.
     """
     from django.db.backends.base.creation import BaseDatabaseCreation
 
@@ -73,7 +84,7 @@ def _avoid_kept_databases() -> None:
         if keepdb and not (connection.vendor == "sqlite" and creation.is_in_memory_db(name)):
             connection.settings_dict["TEST"]["NAME"] = f"{name}_rowlock_base"
             keywords["autoclobber"] = True
-            # pytest-django does not even ask Django to destroy a database that it keeps.
+            # With `--reuse-db`, pytest-django never asks Django to destroy the database.
             original = connection.settings_dict["NAME"]
             atexit.register(_destroy, creation, f"{name}_rowlock_base", original)
         return create(creation, *arguments, **keywords)
@@ -87,13 +98,16 @@ def _destroy(creation: Any, name: str, original: str) -> None:
 
 
 def invocation(words: Sequence[str], directory: Path) -> dict[str, object]:
-    """Returns how the command starts a later pass. `words` are the arguments of ``python``."""
+    """Returns the command line and the environment with which ``rowlock`` runs the tests again.
+
+    `words` are the arguments of ``python``, and `directory` is its working directory.
+    """
     flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
     variables = _options.INITIAL_ENVIRONMENT.items()
     return {
         "launcher": [sys.executable, *flags, launch.__file__],
         "arguments": list(words),
         "directory": str(directory),
-        # The command accepts only valid Unicode.
+        # The values are sent to `rowlock` as JSON, which has to be valid Unicode.
         "environment": {name: value.encode(errors="replace").decode() for name, value in variables},
     }

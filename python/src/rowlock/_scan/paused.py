@@ -1,9 +1,15 @@
-"""A copy of the test process, made just before a request, that serves the runs of its races.
+"""A *paused fork*: a copy of the test process, made just before a request, that can replay it.
 
-It is a fork server. Its function ``request`` acts as an HTTP server for that request, and
-``warm-up`` becomes a second fork server that has loaded what the request needs. It exits once its
-socket is removed or pytest is gone. It can reach no socket and open no file for writing, and nor
-can a child until the command supervises it.
+A race executes the request many times. For each of those runs, ``rowlock`` asks the paused fork for
+a new child process, which starts with the settings and the mocks of the test.
+
+The paused fork is a `ForkServer` with two functions. With ``request``, the child acts as an HTTP
+server that answers by replaying the request. With ``warm-up``, the child loads what the request
+needs, and then becomes a second fork server, whose children start faster.
+
+The paused fork exits once its socket is removed or the process that owns the scan has ended. On
+Linux, a seccomp filter keeps it from connecting to any socket and from opening a file for writing.
+The same applies to each child until ``rowlock`` has begun to supervise it.
 """
 
 from __future__ import annotations
@@ -45,15 +51,16 @@ from rowlock._scan.client import Client
 from rowlock._scan.guard import describe, failures, guard
 from rowlock._sqlalchemy import instances
 
-# Every fork holds a shared lock on this file.
+# Every fork holds a shared lock on the file with this name, so that the end of a scan can wait
+# until all of them have exited.
 ALIVE = "alive"
 
 _CHECK_SECONDS = 0.1
 
-# What a fork tells the test process, unless it describes an error.
+# A new fork sends this to the test process once it is ready. Any other data is an error message.
 _READY = b"\0"
 
-# The command refuses a response of 16 MiB, so a body above this size is replaced by its digest.
+# `rowlock` rejects a response of 16 MiB, so a body above this size is replaced by its digest.
 BODY_BYTES_MAX = 8 << 20
 
 _numbers = itertools.count()
@@ -84,7 +91,10 @@ class Response(NamedTuple):
 
 
 def remember_originals() -> None:
-    """Notes what the scan and its forks depend on, before a test can replace it by a mock."""
+    """Saves the attributes of the modules that the scan relies on, before a test can mock them.
+
+    `unmocked` puts the saved values back temporarily.
+    """
     own = [_child, _confinement, _fork, _fork_server, _inherited, _network, _report]
     own.append(sys.modules[__name__])
     standard = [os, os.path, socket, socket.socket, select, signal, json, tempfile]
@@ -96,7 +106,10 @@ def remember_originals() -> None:
 
 
 def track_generators() -> None:
-    """Keeps a list of the random generators, so that no fork has to search its memory for them."""
+    """Keeps track of all instances of `random.Random`, which each replay has to seed again.
+
+    Without this list, every fork would have to search its heap for them.
+    """
     for each in instances("random", "Random"):
         _generators[id(each)] = each
     initialize = random.Random.__init__
@@ -112,7 +125,11 @@ def track_generators() -> None:
 
 @contextlib.contextmanager
 def unmocked() -> Iterator[_Mocks]:
-    """Takes the test's mocks out of the standard modules for a moment, and yields them."""
+    """Restores the attributes that `remember_originals` has saved, until the block ends.
+
+    This lets the scan use modules such as `os` and `json` while a test has mocked parts of them. It
+    yields the mocks that it has removed, each as its owner, the attribute's name and the mock.
+    """
     mocks = [
         (owner, name, original)
         for owner, originals in _originals
@@ -137,18 +154,18 @@ def _swap(values: _Mocks) -> _Mocks:
 
 
 def is_replaying() -> bool:
-    """Returns whether this process is a run, and has begun with its request."""
+    """Returns whether this process is a fork that has begun to replay a request for a race."""
     return _replaying.is_set()
 
 
 def report(event: str) -> None:
-    """Reports an effect of the request in a run."""
+    """Tells ``rowlock`` about a side effect of the replayed request, such as "mail sent"."""
     with unmocked():
         _report.report(event)
 
 
 def reap() -> None:
-    """Collects the forks that have exited."""
+    """Reaps the forks that have exited, so that they do not remain as zombie processes."""
     for pid in list(_unreaped):
         with contextlib.suppress(ChildProcessError):
             if os.waitpid(pid, os.WNOHANG)[0] == 0:
@@ -157,7 +174,11 @@ def reap() -> None:
 
 
 class PausedFork:
-    """The handle that the test process has."""
+    """A copy of the test process that is made just before a request, and replays it on demand.
+
+    Creating this object forks. The test process keeps it as a handle and goes on with the test,
+    while the copy waits for ``rowlock`` and forks again for each replay.
+    """
 
     def __init__(
         self,
@@ -194,7 +215,10 @@ class PausedFork:
         del self._prepare, self._replay, self._mocks
 
     def loaded_since(self) -> dict[str, object]:
-        """Returns the hints on what the test process has loaded since the fork."""
+        """Returns the modules and regular expressions that this process has loaded since the fork.
+
+        The request has needed them, so the fork can load them once for all its replays.
+        """
         modules, patterns = self._loaded
         del self._loaded
         return {
@@ -203,7 +227,11 @@ class PausedFork:
         }
 
     def advise(self, hints: Mapping[str, Any]) -> None:
-        """Tells the fork what has happened in the test. Its first run needs that."""
+        """Writes a file with what the fork needs to know about the rest of its test.
+
+        Examples are the modules that the request has imported, and the mocks that the test has
+        inspected. The fork reads the file before it first replays the request.
+        """
         with open(f"{self.socket}.hints", "w", encoding="utf-8") as file:
             json.dump(hints, file)
 
@@ -227,12 +255,15 @@ class PausedFork:
         return _fork_server.ForkServer(path, functions, [self._start_run])
 
     def _detach(self, own: set[int], ready: int) -> None:
-        """Stops sharing anything with the test process, and tells it so.
+        """Runs in the new fork, and stops it from sharing descriptors with the test process.
 
-        Otherwise a fork would keep the test's pipes, ports and locks open, move the position in its
-        files, and could end its database session.
+        Otherwise the fork would keep the test's pipes, ports and locks open, move the position in
+        its files, and could end its database session.
+
+        `own` has the descriptors to keep. The test process waits for a reply on the pipe `ready`.
         """
-        # A collection would copy the parent's pages and finalize the parent's garbage.
+        # A garbage collection would touch, and so copy, the memory pages that are shared with the
+        # parent. It would also run the finalizers of the parent's garbage.
         gc.disable()
         # Coverage tools and debuggers would only slow the runs down.
         sys.settrace(None)
@@ -265,7 +296,7 @@ class PausedFork:
             os._exit(0)
 
     def _serve_warm(self) -> None:
-        """Loads once what each run would have to load, and serves the runs until it is killed."""
+        """Loads what the request needs once, and then forks for each replay until it is killed."""
         self._warm_up()
         server = self._server(Path(os.environ["ROWLOCK_FORK_SERVER"]))
         for descriptor in range(_inherited.STANDARD_DESCRIPTORS):
@@ -274,7 +305,7 @@ class PausedFork:
         server.serve_while(lambda: True, _CHECK_SECONDS)
 
     def _warm_up(self) -> None:
-        # The adapters look for objects, and do not find frozen ones.
+        # `_prepare` searches the heap for objects such as engines, and `gc` hides frozen objects.
         gc.unfreeze()
         warnings.simplefilter("ignore")
         asyncio.events._set_running_loop(None)
@@ -304,7 +335,8 @@ class PausedFork:
         listener.settimeout(None)
         while not peer.is_own_user(connection := _accept_request(listener)):
             connection.close()
-        # The supervisor guards the network, and the application has to reach the database.
+        # Put the test's mocks back, except those with which pytest-socket blocks the network. The
+        # request has to reach the database, and `rowlock` already blocks other addresses.
         originals = _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
         _replaying.set()
         try:
@@ -314,7 +346,8 @@ class PausedFork:
             response = Response(500)
         mocks = _swap(originals)
         if failures:
-            # An effect may have gone unreported, so the run must not count.
+            # One of the scan's hooks has failed, so a side effect may have gone unreported. The
+            # replay must fail instead of returning a response.
             raise RuntimeError(f"an error in Rowlock ({describe(*failures.popitem())})")
         with connection:
             connection.sendall(response.encode())
@@ -350,9 +383,11 @@ def _accept_request(listener: socket.socket) -> socket.socket:
 
 
 def written_bytes() -> int | None:
-    """Returns a number that grows when this process writes to a file that it does not keep open.
+    """Returns a counter that grows when this process writes to a file and then closes it.
 
-    Returns None on a system that does not count; see proc_pid_io(5).
+    Comparing it before and after a request shows whether the request may have changed files, for
+    example by saving an upload. Returns None on a system without ``/proc/self/io``; see
+    proc_pid_io(5).
     """
     with unmocked():
         try:
@@ -360,7 +395,8 @@ def written_bytes() -> int | None:
                 counters = dict(line.split(b":") for line in file)
         except OSError:
             return None
-        # Logs and captured output grow by what is written to them.
+        # Writes to files that stay open, such as logs and captured output, must not count. Those
+        # files grow by what is written, so subtracting their sizes cancels the writes out.
         sizes = {
             (status.st_dev, status.st_ino): status.st_size
             for descriptor, status in _inherited.descriptors()

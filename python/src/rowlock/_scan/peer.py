@@ -1,6 +1,8 @@
-"""Tells Rowlock's connections to a paused fork from those of other users of the machine.
+"""Checks that a local TCP connection comes from a process of the same user.
 
-It follows the rule of `PrivateListener` in the command. Rowlock connects with IPv4.
+A fork that replays a request listens on a loopback port, which other users of the machine can reach
+too. `PrivateListener` in Rowlock's Rust code applies the same rule. Only IPv4 is handled, since
+Rowlock connects with that.
 """
 
 from __future__ import annotations
@@ -23,12 +25,15 @@ _HEADER = struct.Struct("=IHH8x")
 _RESPONSE = struct.Struct("=4xH10xxB62xII")
 
 _TABLE = "/proc/net/tcp"
-# A reading can skip a socket while others change.
+# A read of the table can miss a socket while other sockets open or close, so it is repeated.
 _TABLE_READINGS = 3
 
 
 def is_own_user(connection: socket.socket) -> bool:
-    """Returns whether this user owns the other end, or the system does not tell, like macOS."""
+    """Returns whether the other end of a local TCP connection belongs to this process's user.
+
+    It also returns true on a system that does not reveal the owners of sockets, such as macOS.
+    """
     if sys.platform != "linux":
         return True
     try:
@@ -37,7 +42,8 @@ def is_own_user(connection: socket.socket) -> bool:
         return False
     found = _look_up(client, server)
     if found is None:
-        # A system that tells also knows our own end.
+        # If our own end cannot be found either, the system does not reveal owners, and the
+        # connection is accepted. Otherwise the other end is gone.
         return _look_up(server, client) is None and _is_connected(connection)
     user, inode = found
     # A closed socket has no inode, and is reported as root's.
@@ -87,7 +93,10 @@ def _ask_kernel(local: _Address, remote: _Address) -> _Ownership | None:
 
 
 def _search_table(local: _Address, remote: _Address) -> _Ownership | None:
-    """Reads the table of sockets, which takes milliseconds. See proc_net(5)."""
+    """Looks up the user ID and the inode of a socket in ``/proc/net/tcp``; see proc_net(5).
+
+    This takes milliseconds, so it is only the fallback for `_ask_kernel`.
+    """
     wanted = [
         f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}"
         for host, port in (local, remote)

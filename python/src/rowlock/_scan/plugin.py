@@ -20,15 +20,17 @@ from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording, Remarks
 
-# The options that select tests. `-m` is kept, since it may override one in `addopts`.
+# The `dest` names of pytest's options that select tests. They are dropped from the command that a
+# report suggests for repeating one test. `-m` is not dropped, since it may override an `-m` in
+# `addopts` that would deselect the test.
 _SELECTORS = frozenset(
     """deselect failedfirst group ignore ignore_glob keyword last_failed_no_failures lf newfirst
     pyargs splits stepwise stepwise_reset stepwise_skip""".split()
 )
 
-# If the option of a plugin with this destination is set, a later pass gets these arguments. It
-# runs in one process, does not stop at a failure, and leaves the reports of the first pass alone.
-# ``{}`` stands for a temporary directory.
+# The arguments that are added when the scan runs pytest again, by the `dest` name of the option
+# that makes them necessary. They make pytest run in one process, continue after a failure, and
+# leave the reports of the user's own run alone. `{}` is replaced by a temporary directory.
 _OVERRIDES = {
     "allure_report_dir": "--alluredir=",
     "basetemp": "--basetemp={}/tmp",
@@ -41,8 +43,9 @@ _OVERRIDES = {
     "tx": "--numprocesses=0 --dist=no",
     "xmlpath": "--junitxml=",
 }
-# A later pass gets these arguments unless that part of pytest is disabled. The report may quote its
-# output, which therefore has no values of variables and no logs.
+# The arguments that are added when the scan runs pytest again, by the built-in plugin that has to
+# be enabled for them. The scan's report may quote pytest's output, so that output must not show the
+# values of variables or captured logs.
 _BUILT_IN_OVERRIDES = {
     "cacheprovider": "--override-ini=cache_dir={}/cache",
     "logging": "--log-file={}/log",
@@ -72,7 +75,7 @@ def register(config: pytest.Config) -> None:
 
 
 def _later_arguments(config: pytest.Config, temporary: Path) -> list[str]:
-    """Returns the arguments of ``python`` that start pytest again, for a later pass."""
+    """Returns the arguments of ``python`` with which the scan runs pytest again."""
     own = [str(word) for word in config.invocation_params.args]
     module = getattr(sys.modules["__main__"].__spec__, "name", "").removesuffix(".__main__")
     # A script such as ``runtests.py`` may prepare the project, and pass its arguments on to pytest.
@@ -83,7 +86,7 @@ def _later_arguments(config: pytest.Config, temporary: Path) -> list[str]:
         words = [os.path.abspath(sys.argv[0]), *sys.argv[1:]]
     else:
         words = ["-m", "pytest", *own]
-    # A new test may import a name that the base lacks.
+    # A scan of a pull request also runs the new tests on the old code, where an import may fail.
     added = ["--continue-on-collection-errors"]
     for name, arguments in _BUILT_IN_OVERRIDES.items():
         added += arguments.split() if config.pluginmanager.hasplugin(name) else []
@@ -99,10 +102,12 @@ def _later_arguments(config: pytest.Config, temporary: Path) -> list[str]:
 
 
 def match_tests(wanted: Sequence[str], collected: Sequence[str]) -> dict[int, str]:
-    """Returns the positions of the `wanted` tests among those `collected`, each with its name.
+    """Finds the tests that an earlier run of pytest has named among those that are collected now.
 
-    An ID can differ from run to run, because a parameter is generated or pytest-xdist has added a
-    group. Another test of the same function then takes its place.
+    The result maps an index into `collected` to the name in `wanted`.
+
+    A test's ID can differ between runs, because a parameter is generated or pytest-xdist has added
+    a group. If an ID is missing, another test of the same function is used in its place.
     """
 
     def function(name: str) -> str:
@@ -124,7 +129,10 @@ def match_tests(wanted: Sequence[str], collected: Sequence[str]) -> dict[int, st
 
 
 def lasting_arguments(config: pytest.Config) -> list[str]:
-    """Returns the arguments of pytest, without those that select tests and those of the scan."""
+    """Returns the options of this run of pytest that are needed to repeat any one of its tests.
+
+    That excludes paths, the options that select tests, and those that start with ``--rowlock-``.
+    """
     parser = getattr(config._parser, "optparser", None)
     actions = getattr(parser, "_option_string_actions", {})
     words, kept = [str(word) for word in config.invocation_params.args], []
@@ -155,7 +163,8 @@ class _RecordingHooks:
     ) -> None:
         self._config, self._repeated, self._recording = config, repeated, recording
         self._is_passing = False
-        # The position of each test, and the name that it had in the first pass, by its ID.
+        # By the node ID of each test: its position in this run, and its ID in the scan's first run
+        # of the tests, which may differ.
         self._positions: dict[str, int] = {}
         self._names: dict[str, str] = {}
 
@@ -203,7 +212,7 @@ class _RecordingHooks:
         yield
 
     def _describe(self, item: pytest.Item) -> dict[str, object]:
-        # The time of the races does not count against the limit of pytest-timeout.
+        # The test may now have to wait for its races, which must not trigger pytest-timeout.
         if cancel := getattr(item.config.hook, "pytest_timeout_cancel_timer", None):
             cancel(item=item)
         # Before pytest 7, an item has only `fspath`.
@@ -236,7 +245,11 @@ class _LaterPassHooks:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self, session: pytest.Session) -> None:
-        """The command line may name a file or a test that the base does not have."""
+        """Reduces each test path on the command line to the nearest existing file or directory.
+
+        These tests may run on the code before a pull request, which lacks the files and the tests
+        that the pull request adds. pytest would stop with an error for those.
+        """
         config = session.config
         if not config.getoption("pyargs"):
             paths = (config.invocation_params.dir / each.partition("::")[0] for each in config.args)
@@ -306,8 +319,9 @@ class _CommandHooks:
             (terminal.line if terminal else print)(line)
 
     def _finish(self, session: pytest.Session) -> list[str]:
-        """Returns the lines of the report, and gives the session the status of the scan."""
-        # pytest-xdist interrupts the session for ``-x``.
+        """Waits for the races, sets pytest's exit status, and returns the lines of the report."""
+        # With `-x`, pytest-xdist gives the session the status of an interruption. That is
+        # recognized by `shouldstop`, and the races still run.
         has_ended = session.exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
         distributor = self._config.pluginmanager.get_plugin("dsession")
         if has_ended or session.shouldfail or getattr(distributor, "shouldstop", False):

@@ -1,8 +1,9 @@
 """Records the requests of the running test. This is the interface for the adapters.
 
-An adapter is a module with a function ``install()``, which `recording` calls once, after the tests
-have imported the adapter's framework. That function also imports the libraries that the adapter
-needs later, because an import within a test would run with the mocks of that test.
+An adapter is a module that hooks into one web framework or ORM. It has a function ``install()``,
+which `recording` calls once, after the tests have imported that library. The function also imports
+everything that the adapter needs later, because an import within a test would run with the mocks of
+that test.
 
 A *framework* adapter wraps the function through which every request enters the application::
 
@@ -16,7 +17,7 @@ A *framework* adapter wraps the function through which every request enters the 
 
 A *database* adapter appends a `Database` to `databases`, and calls `record` for each statement.
 
-A function that a test calls directly is a request too; see `calls`.
+A test's direct call of an application function is recorded as a request too; see `calls`.
 
 No error of the scan may reach a test. Entering and leaving a `Request`, and `Request.pause`, raise
 none. Everything else that an adapter does in the test process belongs under `guard.guard`, or under
@@ -55,7 +56,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Database", "Request", "Response", "Skip", "databases", "fetch", "record", "session"]
 
-# Each fork keeps a copy of every page that the test process changes afterward.
+# The most forks that one test makes for its HTTP requests, and likewise for its direct calls. Each
+# fork needs memory for every page that the test process changes afterward.
 _FORKS_MAX = 64
 
 _READING = (
@@ -70,7 +72,7 @@ _READING = (
     "PRAGMA",
 )
 
-# Why the requests of a test are skipped after a failure of a hook, and the remedy.
+# The reason and the remedy for skipping a test's requests after an exception in the scan's code.
 HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
 _INTERRUPTED = "its test was interrupted"
 
@@ -78,7 +80,10 @@ _SEND_ALONE = "also send it in a test without threads or concurrent tasks"
 
 
 class Skip(Exception):
-    """The request cannot be raced. The report gives the reason, and the remedy, both as clauses."""
+    """Raised if the current request cannot be raced.
+
+    The report prints `reason` and `remedy`, so each is a clause in lower case without a period.
+    """
 
     def __init__(self, reason: str, remedy: str | None = None) -> None:
         super().__init__(reason)
@@ -86,12 +91,13 @@ class Skip(Exception):
 
 
 class Schema(NamedTuple):
-    """The tables of the models on the server of the races.
+    """The tables of the application's ORM models, for the database server on which races run.
 
     Attributes:
-        script: Creates them.
-        conversions: The table, the name and an expression of SQLite for each column whose values
-            the server would misread. The expression has the value in the server's notation.
+        script: The SQL that creates the tables.
+        conversions: The columns whose values have to be converted when rows are copied from SQLite,
+            such as durations. Each item has the table, the column, and an SQLite expression that
+            gives the value in the form that the server expects.
     """
 
     script: str
@@ -99,38 +105,62 @@ class Schema(NamedTuple):
 
 
 class Database:
-    """An ORM. The parameter `target` names the server of the races: postgres, mysql or mariadb."""
+    """The interface through which the scan uses an ORM, such as Django's or SQLAlchemy.
+
+    In all methods, `target` names the database on which the races run: postgres, mysql or mariadb.
+    """
 
     def vendor(self) -> str | None:
-        """Returns postgres, mysql or sqlite, or None if the test does not use this ORM.
+        """Returns the kind of the test's database, or None if the test does not use this ORM.
 
-        It is called first for each request, and may choose the connection for the other methods.
+        The kinds are postgres, mysql and sqlite. This is the first method that is called for each
+        request, so it may choose the connection that the other methods use.
         """
         raise NotImplementedError
 
     def defers(self, request: Request) -> bool:
-        """Returns whether the adapter calls `Request.read_state` itself, at the first statement.
+        """Returns whether this adapter will read the rows at the request's first SQL statement.
 
-        It is called if no adapter has a `vendor`, and suits an ORM that has no default connection.
+        It does so by calling `Request.read_state` itself. That suits an ORM without a default
+        connection, such as SQLAlchemy. This method is called only if `vendor` has returned None for
+        every adapter.
         """
         return False
 
     def watch(self, call: Call) -> None:
-        """Precedes a direct call. The adapter then reads the rows when `Request.needs_state`."""
+        """Is called just before a function of the application that a test calls directly.
+
+        The adapter must then call `Request.read_state` before the first statement for which
+        `Request.needs_state` is true.
+        """
         raise NotImplementedError
 
     def record_deferred_writes(self, call: Call) -> None:
-        """Adds to a call that has returned the writes which its caller's commit would send."""
+        """Adds to a call's statements the writes that it has left unflushed in an ORM session.
+
+        It is called when the function has returned. In production, its caller's commit would send
+        those writes.
+        """
 
     def end_call(self, call: Call, value: object) -> None:
-        """Follows a direct call that may be raced, and that has returned `value`."""
+        """Is called after a function that a test has called directly, if that call may be raced.
+
+        `value` is what the function has returned.
+        """
 
     def replay_call(self, call: Call) -> Response:
-        """Repeats such a call in a run, and ends its transactions as a worker would."""
+        """Calls a recorded function again in a race, and returns its outcome as a response.
+
+        Afterward it ends the function's open transactions, as a task worker would.
+        """
         raise NotImplementedError
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
-        """Reads on the test's own connection, unseen by the ORM, and leaves it as it was."""
+        """Runs a query on the test's own connection, and returns the rows.
+
+        It bypasses the ORM, whose queries the test may count, and leaves the connection's
+        transaction as it was.
+        """
         raise NotImplementedError
 
     def url(self) -> str:
@@ -142,22 +172,30 @@ class Database:
         raise NotImplementedError
 
     def schema(self, target: str) -> Schema:
-        """Returns the tables of the models. It must not connect."""
+        """Generates the tables of the ORM's models for `target`, without connecting to it."""
         raise NotImplementedError
 
     def overrides(self) -> object:
-        """Returns the settings that the test has replaced, as plain data; see `guard.text_of`."""
+        """Returns the settings that the test has overridden, as plain data.
+
+        Two requests are raced together only if these are equal. Convert the test's objects with
+        `guard.text_of`, since their `repr` may raise an exception.
+        """
         return None
 
     def additions(self, target: str, request: Request) -> dict[str, str]:
-        """Returns the scripts ``setup`` and ``rows`` for tables that only the races have."""
+        """Returns SQL scripts for extra tables that the races need, such as a shared cache.
+
+        The key ``setup`` has the script that creates them, and ``rows`` the one that fills them.
+        """
         return {}
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
-        """Does once, in the paused fork, what each run would otherwise have to repeat.
+        """Prepares the ORM for replays of a request. It runs once, in a fork of the test process.
 
-        The function that it returns is called in each run, before the request. That points the ORM
-        at ``DATABASE_URL``, and must neither use nor close an inherited connection.
+        Each replay runs in a new child of that fork, so work that is done here is not repeated. The
+        returned function is called in each child, before the request. It must point the ORM at
+        ``DATABASE_URL``, and must neither use nor close a connection inherited from the test.
         """
         raise NotImplementedError
 
@@ -170,22 +208,27 @@ class Test:
     function: CodeType | None = None
     thread: int = field(default_factory=threading.get_ident)
     requests: list[Request] = field(default_factory=list)
-    # Whether its races need files that its teardown may remove, such as a directory for uploads.
+    # Whether one of its requests has written files. Its races then have to finish before its
+    # teardown, which may remove what they need, such as a directory for uploads.
     has_changed_files: bool = False
-    # The mocks whose calls it has looked at, by their IDs and whether that includes their children.
+    # The mocks whose recorded calls the test has read, as with `assert_called_once`. The key is the
+    # mock's ID, and whether the attribute that was read also lists the calls of child mocks.
     inspected: dict[tuple[int, bool], object] = field(default_factory=dict)
-    # The ID of the frame of its latest call of a library that has written or locked rows.
+    # The `id` of the frame of the test's latest call of a library function that has written or
+    # locked rows, such as `objects.create`. Callbacks that this function runs afterward are not
+    # recorded as calls of the test.
     library_call: int | None = None
-    # The locks that it has taken itself, outside its requests and calls.
+    # The database locks that the test has taken itself, outside the requests and the calls that are
+    # recorded. Each item reports whether its lock is still held.
     own_locks: list[locks.IsHeld] = field(default_factory=list)
 
     def contains(self, code: CodeType) -> bool:
-        """Returns whether a function is local to the test."""
+        """Returns whether `code` belongs to a function that is defined inside the test function."""
         return _contains(self.function, code)
 
 
 class Session:
-    """The scan, as seen from one process that runs tests."""
+    """The state of the scan in one process that runs tests."""
 
     def __init__(self) -> None:
         self.client: Client | None = None
@@ -194,22 +237,27 @@ class Session:
         self.has_atomic_requests = False
         # Sentences for the end of the report.
         self.notes: set[str] = set()
-        # Whether this pass only notes the requests, without their rows and without forks.
+        # Whether this run of the tests only notes the SQL of each request. It then reads no rows
+        # and makes no forks, so its requests cannot be replayed.
         self.is_noting = False
-        # The beginnings of the writes whose tables the command knows; see `Request.needs_state`.
+        # The first three words of each write for which `rowlock` has already read the schema, such
+        # as "INSERT INTO account"; see `Request.needs_state`.
         self.known_writes: set[str] = set()
         self.edits = Edits()
-        # The result of `locks.always_locked` for the first pass, once that has ended.
+        # The functions that the application only calls while it holds a lock, as found in the first
+        # run of the tests; see `locks.always_locked`. It is empty during that run.
         self.locked_functions: set[str] = set()
-        # The routes of the direct calls that have written in the first pass, once that has ended.
+        # The names of the functions that wrote when a test called them directly, in the first run
+        # of the tests. It is None during that run.
         self.writing_calls: set[str] | None = None
-        # Before Python 3.12, the profile function that looks for direct calls, and the cheaper one
-        # that takes its place during a request.
+        # Before Python 3.12, functions for `sys.setprofile`. `profile` detects the test's calls
+        # into the application. `request_profile` replaces it during an HTTP request, and is
+        # cheaper: it only detects functions that a pull request has changed, or is None.
         self.profile: object = None
         self.request_profile: Any = None
 
     def leave(self) -> None:
-        """Stops recording in a fork, whether it is the scan's or the test's own."""
+        """Stops recording. It runs in the child after every fork, by the scan or by a test."""
         self.test = None
         self.running.clear()
         failures.clear()
@@ -217,10 +265,12 @@ class Session:
 
 session = Session()
 databases: list[Database] = []
-# Each gets the `Request.hints` once, in the paused fork.
+# Functions that load in advance what the replays of a request need. Each is called once with
+# `Request.hints`, in the fork from which the request is replayed.
 preloaders: list[Callable[[dict[str, Any]], None]] = []
 
-# The variables from which a driver takes the host and the port, and the usual port.
+# For each kind of server: the environment variables from which a driver takes the host and the
+# port, and the default port.
 _DEFAULTS = {
     "postgres": ("PGHOST", "PGPORT", 5432),
     "mysql": ("MYSQL_HOST", "MYSQL_TCP_PORT", 3306),
@@ -234,23 +284,37 @@ _current: contextvars.ContextVar[Request | None] = contextvars.ContextVar("reque
 
 
 class Request:
-    """A request of a test. One that is nested in another, or sent outside a test, is ignored.
+    """A request that a test sends, which is recorded for the duration of a ``with`` block.
+
+    A request that is nested in another, or sent outside a test, is ignored.
 
     Attributes:
         status: The status of the response. It remains 500 if the application raises an exception.
         route: The path with placeholders, such as ``/orders/{id}``. By default, the path.
-        hints: What the request has loaded, in values that JSON can hold. The paused fork gets the
-            final content before `Database.prepare`. The core takes care of modules.
+        hints: Data for the fork that replays the request, such as the templates that the request
+            has loaded. The fork gets the final content as JSON, before `Database.prepare`, and so
+            also learns what has happened after it was made. This class adds the imported modules.
         environment: A digest of the mocked time and the overridden settings. Two requests are raced
             together only if it is equal.
-        contents: Its parts whose secrets are masked in the report.
-        mock_calls: The key and the mock of each call that may be an effect.
-        locks: The locks that it has taken, and the functions that rely on them.
-        functions: The functions that it has run, among those that have changed since the base.
+        contents: The headers, the body and other data that may have secrets, which the report
+            masks.
+        mock_calls: One item for each call of a mock that may be a side effect, with the key that
+            identifies the mock, and the mock itself.
+        locks: The locks that it has taken, and the functions that have written under them.
+        functions: In a scan of a pull request, the changed functions that it has run.
+        state: The number by which ``rowlock`` refers to the rows before the request, once it has
+            read them.
+        fork: The copy of the test process from which the request is replayed.
+        reason: Why the request is skipped, or None if it can be raced.
+        remedy: What the user can do about that reason.
     """
 
     def __init__(self, method: str = "", path: str = "", *, on_any_thread: bool = False) -> None:
-        """`on_any_thread` is for clients that run the application on a thread of their own."""
+        """Creates a request, which is not recorded until it is entered.
+
+        A request outside the test's own thread is skipped, unless `on_any_thread` is set. That is
+        for test clients that run the application on a separate thread, as Starlette's does.
+        """
         self.identify(method, path)
         self.status = 500
         self.hints: dict[str, Any] = {}
@@ -277,7 +341,7 @@ class Request:
         self.method, self.path, self.route = method, path, path
 
     def __enter__(self: _Self, start: FrameType | None = None) -> _Self:
-        """`start` is the first frame of a direct call."""
+        """Starts recording. For a test's direct call of a function, `start` is its frame."""
         with guard:
             self._begin(start or sys._getframe(1), is_direct=start is not None)
         return self
@@ -308,7 +372,8 @@ class Request:
         self.is_recording, self._frame = False, None
         with guard:
             try:
-                # A process that the request has forked leaves it too, and must not stop its fork.
+                # If the application has forked during the request, the child gets here too. Its
+                # `session.running` is empty, so it does not stop the fork that replays the request.
                 if self in session.running:
                     session.running.remove(self)
                     self._end(self._test)
@@ -332,13 +397,16 @@ class Request:
                 self.discard()
 
     def give_way(self) -> None:
-        """Is called if another request begins while this one is running."""
+        """Is called if another request begins while this one is running. `Call` overrides it."""
 
     def needs_state(self, sql: str) -> bool:
-        """Returns whether `read_state` has to be called before this statement.
+        """Returns whether the adapter has to call `read_state` before it sends this statement.
 
-        A pass that only notes needs just the names in the database. It reads them at its first
-        statement, and again for each write with a new beginning, such as ``INSERT INTO account``.
+        When a request is recorded for replay, that is so until its rows have been read once.
+
+        When the tests are run only to note their SQL, ``rowlock`` needs just the schema. That is
+        read at the first statement, and again for each write whose first three words are new, such
+        as ``INSERT INTO account``, since its table may have been created in the meantime.
         """
         if not session.is_noting:
             return self.is_wanted and self.state is None
@@ -350,19 +418,24 @@ class Request:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the request may still be raced."""
+        """Whether the request belongs to a test and has not been skipped."""
         return self._test is not None and self.reason is None
 
     @property
     def database(self) -> Database:
-        """The adapter that has read its rows, once one has."""
+        """The adapter of the ORM through which the rows were read. It is set by `read_state`."""
         return databases[int(self.hints["database"])]
 
     def pause(self, replay: Callable[[], Response]) -> None:
-        """Takes the rows and forks. Call it where `Database.query` can run, before the request.
+        """Captures the database rows and forks the process, so that the request can be replayed.
 
-        `replay` runs once in each run, as the only thread, with the context variables and the mocks
-        of this moment and without a running event loop. It may raise an exception for a 500.
+        Call it just before the request, on a thread on which `Database.query` can run. It returns
+        in the test process only. An adapter may postpone the reading of the rows, and nothing is
+        captured in a run of the tests that only notes their SQL.
+
+        `replay` sends the request again. It is called once for each run of a race, in a child of
+        the fork. There it is the only thread, has the context variables and the mocks of this
+        moment, and has no running event loop. If it raises an exception, the response is a 500.
         """
         if not self.is_wanted:
             return
@@ -371,7 +444,8 @@ class Request:
             with self.guard():
                 self._pause(replay)
         except BaseException:
-            # The numbers of the states are lost with the connection.
+            # An interruption closes the connection to `rowlock`, which then forgets the rows that
+            # it has read for this test's earlier requests.
             for request in self._test.requests if self._test else ():
                 request.skip(_INTERRUPTED)
             raise
@@ -399,7 +473,7 @@ class Request:
                 preload(hints)
             return self.database.prepare(hints["target"], self)
 
-        # This connects, which tells the client how to restrict the fork.
+        # This connects to `rowlock`, whose greeting has the seccomp filter that the fork needs.
         client.target()
         self.fork = PausedFork(client, prepare, replay)
         self._written_bytes = paused.written_bytes()
@@ -420,7 +494,11 @@ class Request:
             )
 
     def read_state(self, database: Database) -> None:
-        """Has the command read the rows and the schema. Call it within `guard`."""
+        """Has ``rowlock`` copy the schema and the current rows of the test's database.
+
+        ``rowlock`` sends its queries to this process, which runs them on the test's own connection,
+        so that they see uncommitted rows. Call it within `guard`.
+        """
         client, vendor = session.client, database.vendor()
         if client is None or vendor is None:
             raise Skip("the scan has stopped")
@@ -444,9 +522,11 @@ class Request:
         self.hints["target"] = target
 
     def read_result(self, database: Database) -> None:
-        """Has the command read the rows that the request has left, which no fix may forbid.
+        """Has ``rowlock`` read the rows that exist after the request's inserts and updates.
 
-        It does so again only after a new write, so a loop of commits does not repeat it.
+        ``rowlock`` uses them to avoid suggesting a fix that valid data would violate, such as a
+        unique index. The rows are read again only after a write with a new text, so a loop of
+        commits does not repeat the work.
         """
         writes = {sql for sql in self.statements if sql.lstrip()[:6].upper() in _ROW_WRITERS}
         if session.is_noting or self.state is None or writes <= self._writes_read:
@@ -467,7 +547,12 @@ class Request:
 
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
-        """Like `guard.guard`, but `Skip` and a refusal by the command only skip the request."""
+        """Keeps exceptions in the block from reaching the test, and skips the request instead.
+
+        `Skip`, and an error reply from ``rowlock``, become the reason for skipping it. Any other
+        exception is also reported as an error in Rowlock, unless it is an interruption such as
+        `KeyboardInterrupt`, which is raised again.
+        """
         with guard:
             try:
                 yield
@@ -504,7 +589,11 @@ class Request:
         }
 
     def _is_called_by_test(self, frame: FrameType | None) -> bool:
-        """Returns whether the stack has a mock's side effect, or a function local to the test."""
+        """Returns whether the request has called back into code of the test to reach `frame`.
+
+        That code is a mock's side effect in the test's file, or a function that is defined inside
+        the test function.
+        """
         test = self._test
         while test and frame is not None and frame is not self._frame:
             code, frame = frame.f_code, frame.f_back
@@ -515,19 +604,24 @@ class Request:
         return False
 
     def stack(self) -> Iterator[str]:
-        """Yields the places of the application's functions that are running within the request."""
+        """Yields the `sources.place` of each application function that this request is now in."""
         return locks.running_functions(sys._getframe(1), self._frame)
 
 
 def may_write(sql: str) -> bool:
-    """Judges by the first word, so it misses a query that calls a function which writes."""
+    """Returns whether an SQL statement may write, judging only by its first word.
+
+    It therefore misses a ``SELECT`` that calls a function which writes.
+    """
     return not sql.lstrip("( \t\r\n")[:9].upper().startswith(_READING)
 
 
 def observe_locks(backend: Any) -> None:
-    """Makes a successful ``add`` to a class of caches count as a lock, until its ``delete``.
+    """Wraps the methods of a cache backend class, to notice the locks that requests take in it.
 
-    An entry that the request goes on to increment is a counter, such as that of a rate limit.
+    A successful ``add`` counts as taking a lock, and ``delete`` as releasing it. An entry that the
+    request increments stops counting as a lock, since it is a counter, such as that of a rate
+    limit.
     """
     if not session.is_noting:
         return
@@ -537,7 +631,7 @@ def observe_locks(backend: Any) -> None:
     def add_and_note(cache: Any, key: Any, *arguments: Any, **keywords: Any) -> Any:
         result = add(cache, key, *arguments, **keywords)
         with guard:
-            # Django itself uses the method to store sessions, and in `get_or_set`.
+            # Django itself calls `add` to store sessions and in `get_or_set`, which are not locks.
             is_storing = sources.is_in(sys._getframe(1).f_globals.get("__name__"), ("django",))
             for request in list(session.running) if result is True and not is_storing else ():
                 request.locks.take(text_of(key), locks.until_the_end, request.stack())
@@ -565,7 +659,7 @@ def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> R
     """
     request = _current.get()
     if request is None or not request.is_recording:
-        # A thread that the request has started does not have its context.
+        # A thread that the request has started does not inherit the context variable.
         request = next((each for each in list(session.running) if each.is_recording), None)
     if request is not None:
         request.statements.append(sql)
@@ -584,7 +678,10 @@ def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> R
 def fetch(
     connection: Any, vendor: str | None, sql: str, *parameters: object, is_idle: bool
 ) -> list[Sequence[object]]:
-    """Implements `Database.query` on a DB-API connection, which is rolled back if `is_idle`."""
+    """Runs a query on a test's DB-API connection without disturbing it, and returns the rows.
+
+    `is_idle` says that no transaction is open. The connection is then rolled back afterward.
+    """
     with contextlib.closing(connection.cursor()) as cursor, contextlib.ExitStack() as restore:
         if is_idle:
             # The driver may begin a transaction for the query.
@@ -603,22 +700,29 @@ def _digest(value: object) -> str:
 
 
 def clock() -> float | None:
-    """Returns the time of the test, or None if that is a mock, which may count its calls."""
+    """Returns the current time as the test sees it, in seconds since the epoch.
+
+    It follows freezegun and time-machine. If `time.time` is any other mock, it returns None instead
+    of calling it, since the test may count the calls.
+    """
     module = getattr(time.time, "__module__", None)
     if module == "freezegun.api" and (clocks := sys.modules[module].freeze_factories):
         # With `auto_tick_seconds`, each reading advances the clock, so this reads a copy.
         now = copy(clocks[-1])()
         return float(timegm(now.timetuple()) + now.microsecond / 1e6)
-    # time-machine changes the built-in function.
+    # time-machine patches the built-in function in place, so its module is still `time`.
     return time.time() if module == "time" else None
 
 
 def _mocked_minute(directory: Path) -> int | None:
-    """Returns the minute to which the test has moved the clock, if it has."""
+    """Returns the test's mocked time in minutes since the epoch, or None if the time is real.
+
+    A clock that is less than a minute off counts as real.
+    """
     if (now := clock()) is None:
         return None
     with paused.unmocked():
-        # The time of a file is one that no library mocks.
+        # Get the real time from a file's modification time, which no library mocks.
         os.utime(directory)
         real = os.stat(directory).st_mtime
     return int(now // 60) if abs(now - real) >= 60 else None

@@ -18,7 +18,8 @@ from rowlock._scan.edits import Edits
 from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
 from rowlock._scan.recorder import HOOK_FAILED, Test, session
 
-# Each adapter, and the module whose presence shows that it is needed.
+# The modules of this package that hook into a library, each with a module of that library. The
+# hooks are installed once the tests have imported that module.
 _ADAPTERS = {
     "django": "django.db",
     "sqlalchemy": "sqlalchemy",
@@ -33,15 +34,21 @@ _PROFILER = "a profiler is running, so it cannot tell which requests run the cha
 
 
 class Remarks(NamedTuple):
-    """What a process has to say once its tests have ended.
+    """The summary that each test process contributes to a scan once its tests have ended.
 
     Attributes:
         problems: The reasons why the scan is incomplete.
-        obstacle: Why it has recorded no statement, if it has not, and what to do about that.
-        has_used_client: Whether it has recorded a request that is not a direct call.
-        blind_spot: Why it would have missed such requests, if it would.
-        writing_calls: The routes of the direct calls that have written.
-        visits: The `Locks.visits` of all requests.
+        has_tests: Whether any test has passed.
+        has_requests: Whether any HTTP request or direct call of a function was recorded.
+        has_statements: Whether any of those has sent SQL.
+        obstacle: The message to print if no process has recorded any SQL. It gives the likely
+            reason and a remedy.
+        has_used_client: Whether an HTTP request was recorded, and not only direct calls.
+        blind_spot: The message to print if no process has recorded an HTTP request. It is empty
+            unless the tests seem to use a web framework that a scan cannot record.
+        writing_calls: The names of the functions that wrote when a test called them directly.
+        visits: The functions that were on the call stack during writes, with whether each was
+            entered under a lock; see `locks.Visit`.
     """
 
     problems: list[str]
@@ -56,33 +63,41 @@ class Remarks(NamedTuple):
 
 
 def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
-    """Leaves for the later passes what all processes of the first know about direct calls."""
+    """Saves which directly called functions write, and which functions only run under a lock.
+
+    It combines the results of all processes of the first run of the tests. The processes that run
+    tests again read the file in `Recording.join`.
+    """
     writing = [route for each in remarks for route in each.writing_calls]
     locked = sorted(locks.always_locked([visit for each in remarks for visit in each.visits]))
     (directory / _CALLS).write_text(json.dumps([writing, locked]), encoding="utf-8")
 
 
 class Recording:
-    """Each process that runs tests has one.
+    """Records the requests of each test, and sends them to ``rowlock``.
+
+    Each process that runs tests has one instance.
 
     Attributes:
-        tests: The names of the tests that this pass is to run, in order, unless it runs all.
-        is_over: Whether the command needs no further tests of a later pass.
+        tests: The names of the tests that this process is to run, in order, or None to run all.
+        is_over: Whether ``rowlock`` needs no further tests, so that this process can stop early. It
+            is never set in the user's own run of the tests.
     """
 
     def __init__(self, has_atomic_requests: bool, warn: Callable[[str], None]) -> None:
-        """`warn` prints a line at once."""
+        """`warn` prints a line for the user immediately, without waiting for the report."""
         self._warn = warn
         self._adapters = dict(_ADAPTERS)
         self._has_tests = self._has_requests = self._has_statements = False
         self._has_used_client = False
         self._test_name = "a test"
-        # The first message of each failure of a hook, and the tests in which it has happened.
+        # For each exception in the scan's own code: its first message, and the tests in which it
+        # has occurred.
         self._failures: dict[Failure, tuple[str, list[str]]] = {}
         self._unsupported: list[str] = []
         self.tests: list[str] | None = None
         self.is_over = False
-        # The tests whose requests the command needs, unless it needs all.
+        # The names of the tests whose requests are to be recorded, or None for all tests.
         self._wanted: set[str] | None = None
         self._is_base = False
         self._writing_calls: set[str] = set()
@@ -93,9 +108,9 @@ class Recording:
         os.register_at_fork(after_in_child=session.leave)
 
     def join(self, client: Client) -> None:
-        """Connects to the command, and learns from it what this pass is for."""
+        """Connects to ``rowlock``, and learns from it which tests to run and what to record."""
         session.client, self._wanted = client, set()
-        # The client keeps its failure, which `finish` reports.
+        # If the connection fails, the client stores the reason, and `finish` reports it.
         with guard, contextlib.suppress(ScanError):
             greeting = client.greeting()
             self.tests, self._is_base = greeting["tests"], greeting["is_base"]
@@ -109,7 +124,7 @@ class Recording:
                 self._wanted = None
 
     def begin_test(self, name: str, function: Any) -> None:
-        """Precedes the setup of a test."""
+        """Starts to record a test, if its requests are needed. Call it before the test's setup."""
         self._note_failures(None)
         self._test_name = name
         if self._wanted is not None and name not in self._wanted:
@@ -125,16 +140,20 @@ class Recording:
         session.test = Test(code.co_filename if code else "", code)
 
     def end_test(self, has_passed: bool, origin: Callable[[], Mapping[str, object]]) -> None:
-        """Hands its requests over. `origin` returns how to scan it again."""
+        """Stops recording the current test, and sends its requests to ``rowlock``.
+
+        `origin` returns the fields of that message which locate the test, such as its position and
+        the command line that scans it again.
+        """
         test, session.test = session.test, None
         self._has_tests |= has_passed
         if test:
             with guard, paused.unmocked():
                 self._hand_over(test, has_passed, origin)
-                # A call that has not written leaves only its fork.
+                # A call that did not write has been discarded, but its fork is still to be reaped.
                 paused.reap()
-        # A message may quote a secret. The command can mask only those of the tests that have
-        # passed, because it does not get the others.
+        # The message of an exception may quote a secret. `rowlock` learns the secrets from a test's
+        # requests, which it gets only if the test has passed. Otherwise the message is dropped.
         self._note_failures(self._test_name, may_quote=has_passed)
         self._test_name = "a test"
 
@@ -148,7 +167,8 @@ class Recording:
         self, test: Test, has_passed: bool, origin: Callable[[], Mapping[str, object]]
     ) -> None:
         self._has_requests |= bool(test.requests)
-        # A test of the change may well fail on the base, but its requests are still real there.
+        # A test from a pull request may fail on the code before that pull request. Its requests are
+        # still needed there, to find out whether a race is new.
         is_used = has_passed or self._is_base
         for request in test.requests:
             self._has_statements |= bool(request.statements)
@@ -182,7 +202,8 @@ class Recording:
             "waits": test.has_changed_files,
             "requests": [request.message() for request in requests],
         }
-        # If the command is gone, nobody waits for the other tests of a later pass.
+        # `is_over` is set before sending, so that a repeated run of the tests stops if `send`
+        # raises because `rowlock` is gone. The reply says whether further tests are needed.
         self.is_over = self.tests is not None
         self.is_over &= not session.client.send(message)
 
@@ -206,7 +227,7 @@ class Recording:
                 self._warn(f"rowlock: {problem}")
 
     def finish(self) -> Remarks:
-        """Follows the last test."""
+        """Returns the summary of this process. Call it after the last test."""
         with guard:
             self._unsupported += session.edits.problems()
         self._note_failures(None)
@@ -224,12 +245,12 @@ class Recording:
 
 
 def _problem(failure: Failure, message: str, tests: list[str]) -> str:
-    """Says which tests a failure of a hook has kept from being recorded."""
+    """Returns the message for an exception in the scan's own code, which occurred in `tests`."""
     error = f"an error in Rowlock ({describe(failure, message)})"
     if tests:
         others = f" and {len(tests) - 1} more" if len(tests) > 1 else ""
         text = f"it could not record {tests[0]}{others}, because of {error}"
     else:
         text = f"it may have missed requests, because of {error} outside the tests"
-    # The command accepts only valid Unicode.
+    # The text is sent to `rowlock` as JSON, which has to be valid Unicode.
     return text.encode(errors="backslashreplace").decode()

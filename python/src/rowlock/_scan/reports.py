@@ -1,8 +1,10 @@
-"""Keeps the reports that a `unittest` runner has written in the first pass, such as JUnit XML.
+"""Keeps a scan from overwriting the reports of a `unittest` runner, such as JUnit XML files.
 
-A later pass starts the same runner with only a few tests, and no common option turns its reports
-off. A runner can write a report only when its suite has ended. So a report is a file that is open
-for writing at that time, or that this process writes afterwards.
+After the user's own run of the tests, a scan starts the same runner again with only a few tests,
+and no common option turns its reports off. So the original reports are restored afterward.
+
+A runner can write a report only when its suite has ended. A file therefore counts as a report if it
+is open for writing at that time, or if this process writes it afterward.
 """
 
 from __future__ import annotations
@@ -33,12 +35,13 @@ class RunnerReports:
                         self._paths.add(Path("/proc/self/fd", number).readlink())
         self._is_watching = True
         if not self._has_hook:
-            # An audit hook cannot be removed, so an earlier one would slow down the tests.
+            # The hook is added as late as possible, because it cannot be removed and would slow
+            # down the tests.
             self._has_hook = True
             sys.addaudithook(self._audit)
 
     def suspend(self) -> None:
-        """Stops collecting, because the files that the tests of a suite write are no reports."""
+        """Stops collecting files. Call it before a suite, since its tests do not write reports."""
         self._is_watching = False
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -50,7 +53,7 @@ class RunnerReports:
 
     @contextlib.contextmanager
     def preserved(self) -> Iterator[None]:
-        """Gives the reports their present contents again when the block ends."""
+        """Saves the contents of the report files, and restores them when the block ends."""
         contents = {}
         for path in self._paths.copy():
             with contextlib.suppress(OSError):
@@ -68,7 +71,10 @@ class RunnerReports:
 
 
 def _overwrites(flags: int) -> bool:
-    """Returns whether a file is opened only to be overwritten, unlike a log or a database."""
+    """Returns whether ``open`` flags are write-only and do not append.
+
+    A report is opened that way, unlike a log or a database.
+    """
     return flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY
 
 

@@ -1,7 +1,7 @@
-"""Tells the application's code from that of its tests and of libraries.
+"""Classifies source files as belonging to the application, to its tests, or to a library.
 
-It runs while a test has its mocks in place, so it uses nothing but the methods of strings, and the
-system calls in `posix`, which a mock of `os` does not replace.
+This module runs while a test has its mocks in place. So it uses nothing but the methods of strings,
+and the system calls in `posix`, which a mock of `os` does not replace.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ import sys
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-# Bound here, since tests change the directory.
+# This is read at import time, because a test may change the working directory.
 _PROJECT = os.getcwd()
 # The standard library and this package.
 _LIBRARIES = tuple(
     os.path.realpath(directory) + "/"
     for directory in (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(__file__)))
 )
-# The files at the top of a project that can be installed.
+# The files that mark the root directory of an installable Python project.
 _BUILD_FILES = ("pyproject.toml", "setup.py")
 # Linux follows this many symbolic links in a path, and then assumes a loop.
 _LINKS_MAX = 40
 
 # The usual names of the modules and packages that hold tests and their helpers.
 _TEST_NAMES = frozenset("conftest factories test testing tests".split())
-# The application imports none of these.
+# A module that imports one of these libraries counts as test code, whatever its name.
 _TEST_LIBRARIES = tuple("_pytest factory mock model_bakery polyfactory pytest unittest".split())
 
 
@@ -43,7 +43,7 @@ def is_application(path: str) -> bool:
 
 
 def of_class(kind: type) -> Source:
-    """Returns the source of the module that defines a class."""
+    """Returns whether a class is defined by the application, by its tests or by a library."""
     module = sys.modules.get(str(vars(kind).get("__module__")))
     path = getattr(module, "__dict__", {}).get("__file__")
     return of_file(path) if type(path) is str else Source.LIBRARY
@@ -66,13 +66,16 @@ def inherits(kind: type, module: str, name: str) -> bool:
 
 @functools.cache
 def of_file(name: str) -> Source:
-    """Classifies a ``co_filename`` or a ``__file__``. Code without a file counts as a library's."""
+    """Returns whether a file belongs to the application, to its tests or to a library.
+
+    `name` is a ``co_filename`` or a ``__file__``. Code without a file counts as library code.
+    """
     path = normalize(name)
     source = _source_of(path) if path and _is_library(path) else path
     if path is None or source is None:
         return Source.LIBRARY
     parts = source.split("/")
-    # The project itself may lie in a directory with a name such as `tests`.
+    # Ignore the directories above the project, since one may have a name such as `tests`.
     for directory in _PROJECT.split("/"):
         if len(parts) == 1 or parts[0] != directory:
             break
@@ -83,14 +86,14 @@ def of_file(name: str) -> Source:
         return Source.TEST
     variables = _variables(path)
     if "Migration" in variables or "down_revision" in variables:
-        # Production runs a migration of Django or Alembic only once.
+        # Production runs a migration of Django or Alembic only once, so it cannot race with itself.
         return Source.LIBRARY
     return Source.TEST if _imports_test_library(variables) else Source.APPLICATION
 
 
 def place(code: CodeType) -> str:
-    """Identifies a function in all processes that run tests."""
-    # The command accepts only valid Unicode, which the name of a file need not be.
+    """Returns a function's file and first line, as a key that is the same in all test processes."""
+    # `!a` escapes the name of the file, which may not be valid Unicode.
     return f"{normalize(code.co_filename)!a}:{code.co_firstlineno}"
 
 
@@ -165,10 +168,14 @@ def _source_of(path: str) -> str | None:
 
 @functools.cache
 def _source_directories(start: str) -> list[str]:
-    """Returns the nearest directory with a build file, from `start` upward, and its ``src``.
+    """Returns the directories that may have the source of an installed copy of the project.
 
-    Another subdirectory, such as ``vendor``, may hold a copy of a library. The stack logger, which
-    cannot import this package, applies the same rule to source lines.
+    Those are the nearest directory with a build file such as ``pyproject.toml``, from `start`
+    upward, and its ``src``. Other subdirectories do not count, since one such as ``vendor`` may
+    hold a copy of a library.
+
+    ``wire/program/src/stack_logger/sitecustomize.py``, which finds the source lines for a report,
+    has a copy of this rule, because it cannot import this package.
     """
     root = start
     while root and not any(_exists(f"{root}/{name}") for name in _BUILD_FILES):

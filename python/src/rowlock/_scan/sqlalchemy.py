@@ -1,9 +1,9 @@
-"""The adapter for SQLAlchemy, and so for Flask-SQLAlchemy and SQLModel.
+"""Records and replays the SQL of SQLAlchemy, and so of Flask-SQLAlchemy and SQLModel.
 
-Nothing shows in advance which engine or connection a request will use. So the rows are read just
-before its first statement, on the connection of that statement. That also works for asynchronous
-drivers, whose calls SQLAlchemy makes synchronous at that point. If a request has only left changes
-in a session, the rows are read at its end.
+Nothing shows in advance which engine or connection a request will use. So the initial rows are read
+just before the request's first statement, on the connection of that statement. That also works for
+asynchronous drivers, whose calls SQLAlchemy makes synchronous at that point. If a request sends no
+statement and only leaves changes in a session, the rows are read when it ends.
 """
 
 from __future__ import annotations
@@ -62,24 +62,27 @@ _SESSION_CLASSES = (
     ("sqlalchemy.orm.session", "Session"),
 )
 
-# In a fork, the sessions and connections that the test has lent to the application.
+# In a fork that replays a request: the sessions and connections that the test has created, and may
+# have passed to the application. `finish` ends their transactions.
 _lent: list[Any] = []
-# In a fork, the instances of ``scoped_session``.
+# In a fork that replays a request: all instances of `scoped_session`.
 _registries: list[Any] = []
-# In a fork, the objects that have been taken out of each asynchronous session.
+# In a fork that replays a request: the model objects that `_detach_objects` has expunged from each
+# asynchronous session.
 _detached: dict[Any, list[Any]] = {}
 
 
 def install() -> None:
     sqlalchemy = import_module("sqlalchemy")
     engine, session = sqlalchemy.engine.Engine, import_module("sqlalchemy.orm").Session
-    # The schema of the races is generated with these, during a test.
+    # These generate the schema for the races. They are imported now, because an import during a
+    # test would run with the test's mocks.
     import_module("rowlock._scan.translation")
     import_module("sqlalchemy.dialects.mysql")
     import_module("sqlalchemy.dialects.postgresql")
     sqlalchemy.event.listen(engine, "before_cursor_execute", _adapter.before_statement)
     sqlalchemy.event.listen(engine, "commit", _adapter.before_commit)
-    # That is what a commit becomes in a test that has a transaction around it.
+    # If a test wraps everything in an outer transaction, a commit only releases a savepoint.
     sqlalchemy.event.listen(engine, "release_savepoint", _adapter.before_commit)
     sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
     sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
@@ -91,15 +94,17 @@ def install() -> None:
 
 
 def _noting_write(change: Any) -> Any:
-    """Makes a change to a session or to one of its objects count as a write, for `locks`.
+    """Wraps a method that modifies a session or a model object, so that it counts as a write.
 
-    The function that makes the change has often returned when its caller flushes the session.
+    The module `locks` needs to know which functions write. The SQL of a change is sent only at the
+    next flush, and by then the function that has made the change has often returned.
     """
 
     @functools.wraps(change)
     def note_and_change(owner: Any, *arguments: Any, **keywords: Any) -> Any:
         __tracebackhide__ = True
-        # The state of an object that is in no session has no such ID.
+        # `owner` is a session, or the `InstanceState` of an object. In the latter, `session_id` is
+        # None if the object is in no session, and its changes are then not writes.
         if recorder.session.running and getattr(owner, "session_id", True):
             with guard:
                 for request in list(recorder.session.running):
@@ -112,20 +117,22 @@ def _noting_write(change: Any) -> Any:
 class _Adapter(Database):
     def __init__(self) -> None:
         self._request: Request | None = None
-        # The database of the request's first statement.
+        # Identifies the database of the request's first statement, to notice the use of a second.
         self._address: object = None
         # The engine, its pool's connection and the statement's cursor, while the rows are read.
         self._engine: Any = None
         self._proxy: Any = None
         self._cursor: Any = None
-        # The changes that the test has left unflushed, by the key of its session.
+        # The changes that the test had not flushed when the request began, by `Session.hash_key`.
         self._unflushed: dict[int, dict[Any, object]] = {}
         self._is_flushing_for_test = False
-        # The states of the saved model objects that the latest direct call has got.
+        # The `InstanceState` of each saved model object among the arguments of the function call
+        # that was recorded last.
         self._arguments: list[Any] = []
-        # In a fork, those objects themselves.
+        # In a fork that replays the call: the model objects that belong to `_arguments`.
         self._passed: list[object] = []
-        # Whether the call has got one of those or a session, so that its caller would commit.
+        # Whether the call's arguments include a saved model object or a session. A real caller
+        # would then commit afterward, so the replay does too.
         self._commits_call = False
         # The transactions of the sessions in which the call has written.
         self._written_in: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -166,7 +173,8 @@ class _Adapter(Database):
             return
         is_open = any(each.is_active for each in self._written_in)
         if len(call.statements) > sent or (is_open and not _has_replaced_commit()):
-            # It has left its writes in a session that it has found by itself, such as `db.session`.
+            # The function has left uncommitted writes in a session that was not among its
+            # arguments, such as `db.session`. So it relies on its caller to commit.
             call.hints["leaves_commit"] = call.is_internal = True
 
     def _has_new_changes(self) -> bool:
@@ -180,7 +188,8 @@ class _Adapter(Database):
 
         def commit() -> None:
             if leaves_commit := call.hints.get("leaves_commit", False):
-                # No caller can commit a session that the function has kept to itself.
+                # Commit only the sessions that a caller could reach, such as those of a
+                # `scoped_session`. A session that the function has created is not among them.
                 for registry in _registries:
                     # The registry of another application may have no current scope.
                     with contextlib.suppress(RuntimeError):
@@ -212,12 +221,13 @@ class _Adapter(Database):
     ) -> None:
         with guard:
             if getattr(context, "isddl", False):
-                # Each test may have tables of its own under the same names.
+                # The schema has to be read again, since each test may create different tables under
+                # the same names.
                 recorder.session.known_writes.clear()
             query = getattr(getattr(context, "compiled", None), "statement", None)
             is_locking = getattr(query, "_for_update_arg", None) is not None
             if is_locking and connection.dialect.name == "sqlite":
-                # The races will have the clause that this dialect leaves out.
+                # SQLAlchemy omits this clause on SQLite, but will send it to the server in a race.
                 sql += " FOR UPDATE"
             if recorder.session.test and not recorder.session.running:
                 calls.note_other_statement(sql, sys._getframe(), lambda: _transaction(connection))
@@ -235,7 +245,7 @@ class _Adapter(Database):
                 self._read_state(request, connection.engine, connection.connection, cursor)
 
     def before_commit(self, connection: Any, *_: object) -> None:
-        """Reads the rows that the request leaves, while it still has a connection."""
+        """Reads the rows that the request is about to commit, while it still has a connection."""
         request = self._request
         if not (request and request.is_recording and request.is_wanted):
             return
@@ -285,7 +295,12 @@ class _Adapter(Database):
                 raise Skip(problem, "install one of them with pip")
 
     def before_flush(self, session: Any, *_: object) -> None:
-        """Counts what the test has left in a shared session among the initial rows."""
+        """Handles a flush of changes that the test made in a session before the request began.
+
+        If the flush has only those changes and precedes the request's first statement, its
+        statements are not recorded, and their rows become part of the initial state. Otherwise the
+        test's writes cannot be separated from the request's, so the request is skipped.
+        """
         with guard:
             request, changes = self._request, self._unflushed.pop(session.hash_key, None)
             if changes and request and request.is_recording:
@@ -307,7 +322,8 @@ class _Adapter(Database):
     def _is_in_transaction(self) -> bool:
         driver = _driver(self._proxy)
         if self.vendor() == "mysql":
-            # Not every driver knows, but the server refuses this statement in a transaction.
+            # Not every driver reports whether a transaction is open. The server rejects this
+            # statement within a transaction, and it is harmless outside of one.
             try:
                 with contextlib.closing(_dbapi(self._proxy).cursor()) as cursor:
                     cursor.execute("SET TRANSACTION READ WRITE")
@@ -317,7 +333,8 @@ class _Adapter(Database):
         if hasattr(driver, "is_in_transaction"):
             return bool(driver.is_in_transaction())
         if hasattr(driver, "info"):
-            # A rollback would invalidate the server-side cursor that psycopg2 has just made.
+            # A named cursor of psycopg2 counts as an open transaction. Otherwise `fetch` would roll
+            # back, and so invalidate the cursor that the application is about to use.
             is_named = getattr(self._cursor, "name", None) and not driver.autocommit
             return bool(driver.info.transaction_status or is_named)
         return bool(driver._in_transaction)
@@ -325,7 +342,7 @@ class _Adapter(Database):
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
         url = self._engine.url
         yield self.vendor(), url.query.get("host", url.host), url.query.get("port", url.port)
-        # `connect_args` or a creator may decide where the driver connects to.
+        # Also ask the driver, since `connect_args` or a `creator` may override the URL.
         driver = _driver(self._proxy)
         peer = driver.info if self.vendor() == "postgres" and hasattr(driver, "info") else driver
         if isinstance(port := getattr(peer, "port", None), int):
@@ -333,10 +350,10 @@ class _Adapter(Database):
 
     def url(self) -> str:
         url = self._engine.url
-        # The other parameters are those of a particular driver.
+        # The other parameters are specific to a driver, and `pg_dump` may reject them.
         query = {key: url.query[key] for key in ("host", "port", "sslmode") if key in url.query}
         if "host" in query:
-            # A standard URL cannot have a user without a host. The parameter takes precedence.
+            # A URL with a user needs a host. The `host` parameter takes precedence over this one.
             url = url.set(host="localhost")
         return str(url.set("postgresql", query=query).render_as_string(hide_password=False))
 
@@ -346,7 +363,10 @@ class _Adapter(Database):
         return translation.schema(self._models(), target, is_translated=self.vendor() == "sqlite")
 
     def _models(self) -> Any:
-        """Returns a copy of the tables, which has none of the application's event listeners."""
+        """Returns a new ``MetaData`` with a copy of the model of each table in the test's database.
+
+        The copy has none of the application's event listeners.
+        """
         mappers = import_module("sqlalchemy.orm.mapper")
         mapped = {
             mapper.local_table for each in mappers._all_registries() for mapper in each.mappers
@@ -366,7 +386,8 @@ class _Adapter(Database):
             columns.setdefault(name, set()).add(column)
 
         def fit(table: Any) -> tuple[bool, ...]:
-            # Migrations, reflection and the models of other tests have tables of the same name.
+            # Several `Table` objects may have the same name, for example from migrations, from
+            # reflection or from other tests. This ranks them by how well they match the database.
             targets = (key.target_fullname.split(".")[-2:] for key in table.foreign_keys)
             return (
                 {each.name for each in table.columns} == columns[table.name],
@@ -385,7 +406,7 @@ class _Adapter(Database):
         return copy
 
     def _has_created(self, table: Any) -> bool:
-        """Returns whether SQLite has a table with just this definition, such as its constraints."""
+        """Returns whether the test's SQLite database has a table with exactly this definition."""
         if self.vendor() != "sqlite":
             return False
         try:
@@ -409,7 +430,9 @@ class _Adapter(Database):
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         self._request, self._unflushed = None, {}
-        # Expiring an object would free its related ones, to which their states refer weakly.
+        # Hold strong references, since an `InstanceState` refers to its object only weakly. When
+        # the sessions are expired below, an object that only a relationship refers to would be
+        # freed.
         self._passed = [state.object for state in self._arguments]
         with contextlib.suppress(Exception):
             import_module("sqlalchemy.orm").configure_mappers()
@@ -428,7 +451,8 @@ class _Adapter(Database):
             redirect()
             for connection in connections:
                 _sqlalchemy.keep(vars(connection).copy())
-                # In this state, it takes a new connection from its engine when it is used.
+                # With these attributes cleared, the `Connection` gets a new DB-API connection from
+                # its engine when it is next used.
                 connection._dbapi_connection = connection._trans_context_manager = None
                 connection._transaction = connection._nested_transaction = None
                 connection.dialect = connection.engine.dialect
@@ -441,28 +465,36 @@ _adapter = _Adapter()
 
 
 def record_unflushed(request: Request) -> None:
-    """Counts what a request has left in a session among its writes, as production may commit it.
+    """Adds to a request's statements the writes that it has left unflushed in a session.
 
-    A flush would give the real statements, but the test could notice its keys, events and errors.
-    Call it within `Request.guard`.
+    Production may commit them after the request. The statements are derived from the session, and
+    are not sent. A flush would give the real ones, but the test could notice the keys that it
+    generates, its events and its errors. Call this within `Request.guard`.
     """
     _adapter.record_unflushed(request)
 
 
 def reload(objects: Iterable[object]) -> bool:
-    """Reads those objects again that could not be expired. Returns whether all still exist."""
+    """Reloads those of `objects` that were detached from the test's asynchronous sessions.
+
+    Objects of synchronous sessions need no reload, since they have been expired and so reload
+    themselves. Returns whether all rows still exist.
+    """
     wanted = set(map(id, objects))
     for session, detached in _detached.items():
         for each in (each for each in detached if id(each) in wanted):
             if not _refresh(each):
                 return False
-            # The application may add it to a session of its own.
+            # Detach the object again, since the application may add it to a session of its own.
             session.expunge_all()
     return True
 
 
 def _refresh(instance: Any) -> bool:
-    """Reads an object in the session that it had in the test. Returns false if its row is gone."""
+    """Reloads a model object in the session that it had in the test.
+
+    Returns false if its row has been deleted.
+    """
     state = import_module("sqlalchemy").inspect(instance)
     for session, detached in _detached.items():
         if any(each is instance for each in detached):
@@ -481,18 +513,23 @@ def _owner(connection: Any) -> Any:
 
 
 def _has_replaced_commit() -> bool:
-    """Returns whether the test keeps a session from committing; see `_restore_methods`."""
+    """Returns whether the test has replaced ``commit`` on a session or a ``scoped_session``.
+
+    Tests do so, as with ``session.commit = session.flush``, to keep their transaction open.
+    """
     registries = _sqlalchemy.instances("sqlalchemy.orm", "scoped_session")
     sessions = [*_sessions(), *filter(None, map(_async_proxy, _sessions())), *registries]
     return any("commit" in vars(each) for each in sessions)
 
 
 def _transaction(connection: Any) -> locks.IsHeld:
-    """Returns a function that tells whether the present transaction is still open."""
-    # The connection's transaction may be one that the test keeps open around all its sessions.
+    """Returns a function that reports, when called later, if the current transaction is open."""
+    # Prefer the session's transaction, since the connection's may be an outer one that stays open
+    # for the whole test.
     owner = _owner(connection)
     transaction = owner or connection.get_transaction()
-    # Only that of a session can be referred to weakly, and it would keep the session alive.
+    # A strong reference to a session's transaction would keep the session alive. A connection's
+    # transaction does not support weak references.
     current = weakref.ref(owner) if owner else lambda: transaction
     return lambda: bool(getattr(current(), "is_active", False))
 
@@ -504,7 +541,11 @@ def _async_proxy(session: Any) -> Any:
 
 
 def finish(commits: bool) -> None:
-    """Ends the transactions on what the test has lent, as the code that it replaces would."""
+    """Closes the sessions and connections of the test that a replayed request has used.
+
+    If `commits` is set, they are committed first. In production, the code that provides the session
+    would do this, such as a FastAPI dependency, but the test has replaced that code.
+    """
     with contextlib.ExitStack() as stack:
         for each in list(_lent):
             if each.in_transaction() or _changed_detached(each):
@@ -515,7 +556,7 @@ def finish(commits: bool) -> None:
 
 
 def _end_transactions() -> None:
-    """Rolls back what a direct call has not committed, which releases its locks."""
+    """Rolls back what a replayed function has not committed, which releases its locks."""
     finish(commits=False)
     for session in _sessions():
         if session.in_transaction():
@@ -523,7 +564,11 @@ def _end_transactions() -> None:
 
 
 def run_on_new_loop(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
-    """Uses a new thread, because this one is in the middle of a task of the test's event loop."""
+    """Runs a coroutine on a new event loop, and returns its result.
+
+    It uses a new thread, because the current one may have been forked in the middle of a task of
+    the test's event loop.
+    """
     result: Future[_Result] = Future()
 
     def run() -> None:
@@ -545,7 +590,10 @@ async def run_sync(function: Callable[[], object]) -> object:
 
 @functools.cache
 def _load_driver(target: str, is_async: bool) -> str | None:
-    """Saves each run from importing it. Returns the reason if that fails."""
+    """Imports a driver for the database `target`, so that not every replay has to import it.
+
+    Returns None, or the reason for skipping the request if no driver is installed.
+    """
     try:
         _sqlalchemy.load_driver(target, is_async)
     except ImportError as error:
@@ -554,12 +602,19 @@ def _load_driver(target: str, is_async: bool) -> str | None:
 
 
 def _dbapi(proxy: Any) -> Any:
-    """Returns the DB-API connection in a pool's one. Version 1.4.24 has renamed it."""
+    """Returns the DB-API connection inside a pooled connection.
+
+    SQLAlchemy 1.4.24 renamed the attribute from ``connection`` to ``dbapi_connection``.
+    """
     return getattr(proxy, "dbapi_connection", None) or proxy.connection
 
 
 def _driver(proxy: Any) -> Any:
-    """Like `_dbapi`, but returns the own connection of an asynchronous driver."""
+    """Returns the driver's own connection inside a pooled connection.
+
+    For an asynchronous driver such as asyncpg, that is not the DB-API connection, which is only an
+    adapter of SQLAlchemy.
+    """
     if connection := getattr(proxy, "driver_connection", None):
         return connection
     return getattr(_dbapi(proxy), "_connection", None) or _dbapi(proxy)
@@ -576,7 +631,11 @@ def _sessions() -> list[Any]:
 
 
 def _changes(session: Any) -> dict[Any, object]:
-    """Returns the state of each object that a flush would write, and a summary of its values."""
+    """Returns the objects that a flush of the session would write, for comparison at a later time.
+
+    It maps the ``InstanceState`` of each object to whether it is being deleted, and to the
+    identities of its attribute values.
+    """
     states = {*session._new, *session._deleted, *session.identity_map._modified}
     return {
         state: (state in session._deleted, {key: id(each) for key, each in state.dict.items()})
@@ -585,10 +644,11 @@ def _changes(session: Any) -> dict[Any, object]:
 
 
 def _outline(session: Any, state: Any) -> list[str]:
-    """Returns the verbs and names of the statements that would flush an object.
+    """Returns abbreviated SQL for the statements that would flush one object.
 
-    The command takes no more than that from a statement. It selects the races by them, and expects
-    the same verbs when the request runs again.
+    An example is ``UPDATE account SET balance``. ``rowlock`` needs only the verb, the table and the
+    columns of a recorded statement. It selects the races by them, and expects the same verbs when
+    the request is replayed.
     """
     mapper = state.mapper
     quote = session.get_bind(mapper).dialect.identifier_preparer.quote
@@ -611,7 +671,7 @@ def _outline(session: Any, state: Any) -> list[str]:
 
 
 def _verbs(attribute: Any, history: Any) -> set[str]:
-    """Returns how a flush writes the change of a column or a relationship."""
+    """Returns the SQL verbs with which a flush writes the change of a column or a relationship."""
     if not hasattr(attribute, "direction") or attribute.direction.name == "MANYTOONE":
         return {"UPDATE"}
     has_links = attribute.secondary is not None
@@ -624,7 +684,10 @@ def _verbs(attribute: Any, history: Any) -> set[str]:
 
 @contextlib.contextmanager
 def _borrow(session: Any, bind: Any) -> Iterator[Any]:
-    """Yields a pool's connection that sees the rows of a session, which remains as it is."""
+    """Yields a pooled connection that sees the same rows as a session.
+
+    That is the session's own connection if it has one. The session itself is not changed.
+    """
     pool = bind.engine.pool
     if held := getattr(session.get_transaction(), "_connections", {}).get(bind):
         bind = held[0]
@@ -655,7 +718,11 @@ def _borrow(session: Any, bind: Any) -> Iterator[Any]:
 
 
 def _forget_sqlite_listeners() -> None:
-    """Removes the usual ``PRAGMA foreign_keys`` and ``BEGIN``, which only SQLite needs."""
+    """Removes the event listeners that tests on SQLite commonly install.
+
+    They send ``PRAGMA foreign_keys`` on connecting, or an explicit ``BEGIN``. The races run on a
+    server, which rejects the former and does not need the latter.
+    """
     import_module("sqlalchemy.pool").Pool.dispatch.connect.clear()
     for engine in _sqlalchemy.instances("sqlalchemy.engine", "Engine"):
         if "pool" in vars(engine) and engine.dialect.name == "sqlite":
@@ -663,7 +730,12 @@ def _forget_sqlite_listeners() -> None:
 
 
 def _free_sessions(connections: list[Any]) -> None:
-    """Takes the sessions out of the test's transactions, without sending anything."""
+    """Resets all sessions in a fork, so that each starts a new transaction when it is next used.
+
+    The sessions are still in the test's transactions, on connections that the fork shares with the
+    test process. So this must not send anything, not even a rollback. A session that is bound to
+    one of the test's `connections` will connect through that connection's engine instead.
+    """
     orm = import_module("sqlalchemy.orm")
     _registries[:] = _sqlalchemy.instances("sqlalchemy.orm", "scoped_session")
     for registry in _registries:
@@ -675,7 +747,8 @@ def _free_sessions(connections: list[Any]) -> None:
         session._expunge_states(list(session._new))
         session._deleted.clear()
         _restore_methods(session)
-        # In production a request finds no object in its session, and so reads current rows.
+        # In production, a request starts with an empty session and so reads current rows. The
+        # objects that the test has loaded are therefore expired, or detached if they cannot be.
         if proxy := _async_proxy(session):
             _restore_methods(proxy)
             _detach_objects(session)
@@ -701,7 +774,12 @@ def _restore_methods(session: Any) -> None:
 
 
 def _detach_objects(session: Any) -> None:
-    """Asynchronous code cannot read an expired object, such as a user that the test supplies."""
+    """Expunges all objects from an asynchronous session, and keeps their loaded values.
+
+    They cannot be expired instead, because asynchronous code cannot lazily load an expired object,
+    such as a user that the test supplies. If the application changes one of them, it is attached
+    again before the next commit.
+    """
     sqlalchemy = import_module("sqlalchemy")
     objects = _detached[session] = list(session.identity_map.values())
     for each in objects:

@@ -1,4 +1,4 @@
-"""Says which library or version a scan cannot record, and what to use instead."""
+"""Detects libraries and versions that a scan cannot record, and words the messages about them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ _SUPPORTED = {
     "cachelib": ("cachelib", (0, 1)),
 }
 
-# These only name the library in a message. One that builds on another precedes it.
+# The display names of web frameworks, by module. They are used only for messages. A framework
+# precedes the one that it builds on, so that the first loaded one is the one that the tests use.
 _FRAMEWORKS = {
     "django.test": "Django",
     "quart": "Quart",
@@ -58,10 +59,10 @@ _USE_SERVER = (
 
 @functools.cache
 def import_orm() -> bool:
-    """Imports SQLAlchemy if it is installed and no ORM is loaded yet. Returns whether it has.
+    """Imports SQLAlchemy if it is installed and no ORM is loaded yet, and returns whether it did.
 
-    An application may import it only on first use. That would be in the middle of a test, where it
-    is too late to install the adapter.
+    An application may import SQLAlchemy only on first use. That would be in the middle of a test,
+    where it is too late to install the hooks that record its statements.
     """
     if any(each in sys.modules for each in ("django.db", "sqlalchemy", *_OTHER_ORMS)):
         return False
@@ -71,7 +72,7 @@ def import_orm() -> bool:
 
 
 def too_old(module: str) -> str | None:
-    """Returns a message if the library with this module is too old for its adapter."""
+    """Returns a message if the library with this module is older than a scan supports."""
     name, oldest = _SUPPORTED[module]
     version = _version(module)
     numbers = tuple(map(int, re.findall(r"\d+", version)[:2]))
@@ -84,7 +85,7 @@ def too_old(module: str) -> str | None:
 
 
 def failed(module: str, error: Exception) -> str:
-    """Returns the message for an adapter that could not be installed."""
+    """Returns the message for an error in hooking into the library with this module."""
     name = f"{_SUPPORTED[module][0]} {_version(module)}".strip()
     return f"A scan of tests cannot record {name} ({type(error).__name__}). Instead, {_USE_SERVER}."
 
@@ -100,7 +101,7 @@ def _version(module: str) -> str:
 
 
 def obstacle(has_tests: bool, has_requests: bool) -> str:
-    """Returns why this process has recorded no statement, and what to do about that."""
+    """Returns the message for a scan that has recorded no SQL, with a cause and a remedy."""
     if has_requests:
         return _why_no_statement()
     if not has_tests:

@@ -1,7 +1,10 @@
-"""Tells `calls` when a function starts and ends, and a request which changed functions it runs.
+"""Observes the function calls of a test, through `sys.monitoring` or `sys.setprofile`.
 
-The interpreter reports that, so no name, function or frame is replaced, and a test cannot notice.
-Neither `sys.monitoring` nor a profile function takes the place of a debugger or of coverage.py.
+It has two purposes. It tells the module `calls` when a test's call into the application starts and
+ends. In a scan of a pull request, it also notes which changed functions each request runs.
+
+The interpreter reports these events, so no function is wrapped or replaced. Neither mechanism
+displaces a debugger or coverage.py, which use `sys.settrace` or a tool identifier of their own.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from rowlock._scan.guard import contain, guard
 from rowlock._scan.recorder import session
 from rowlock._scan.sources import Source
 
-# The identifiers of tools that `sys.monitoring` reserves for no purpose.
+# The tool identifiers of `sys.monitoring` that are not reserved for debuggers, profilers and such.
 _TOOLS = (4, 3)
 _VARARGS = inspect.CO_VARARGS
 
@@ -35,14 +38,18 @@ _monitoring: Any = getattr(sys, "monitoring", None)
 _tool: int | None = None
 _is_watching = False
 _library_files: set[str] = set()
-# The functions whose starts `sys.monitoring` still reports. Each has its code, whether a call may
-# begin with it, and its name if it has changed. The key is the ID of the code, whose hash is slow.
+# The functions for which `sys.monitoring` still reports start events. Each value has the code,
+# whether a test's call into the application may begin with it, and a description of its change if a
+# pull request has changed it. The key is the `id` of the code, since hashing code is slow.
 _monitored: dict[int, tuple[CodeType, bool, str | None]] = {}
 
 
 @contextlib.contextmanager
 def watching() -> Iterator[None]:
-    """Records the calls of the running test. Its fixtures need not be slowed down."""
+    """Records the running test's calls into the application, until the block ends.
+
+    Under pytest, the fixtures run outside the block, so that they are not slowed down.
+    """
     global _is_watching
     stack = contextlib.ExitStack()
     try:
@@ -55,18 +62,22 @@ def watching() -> Iterator[None]:
     finally:
         with guard, stack:
             calls.abandon()
-        # If this came first, `_on_event` would remove itself, which `_stop_profiling` would report.
+        # This has to follow `_stop_profiling`. Otherwise `_on_event` would uninstall itself first,
+        # and `_stop_profiling` would report that the test has removed it.
         _is_watching = False
 
 
 def follow_edits() -> bool:
-    """Makes the requests of all threads note the changed functions. Returns false if it cannot."""
+    """Starts to note, on all threads, which functions of a pull request each request runs.
+
+    Returns false if that is impossible because a profiler is running.
+    """
     if _monitoring:
         return _monitor()
     if {sys.getprofile(), threading.getprofile()} - {None, _on_event_in_request}:
         return False
     if session.request_profile is None:
-        # The interpreter clears the modules while it still runs code.
+        # Remove the hook before shutdown, when code still runs although modules have been cleared.
         atexit.register(sys.setprofile, None)
     session.request_profile = _on_event_in_request
     sys.setprofile(_on_event_in_request)
@@ -82,14 +93,22 @@ def _note_change(function: str) -> None:
 
 
 def _is_importing(frame: FrameType | None) -> bool:
-    """A decorator runs in the request that happens to import the views, but affects all others."""
+    """Returns whether `frame` runs as part of an import.
+
+    A changed function that runs at import time, such as a decorator, is not attributed to the
+    request that happens to trigger the import. It affects all other requests just as much.
+    """
     while frame and frame.f_code.co_name != "_call_with_frames_removed":
         frame = frame.f_back
     return frame is not None
 
 
 def _monitor() -> bool:
-    """Since Python 3.12. The events stay on, because each change makes all code slow again."""
+    """Turns on the events of `sys.monitoring`, which exists since Python 3.12.
+
+    The events are not turned off between tests, because each change to them makes the interpreter
+    instrument all code again, which is slow. Returns false if no tool identifier is free.
+    """
     global _tool
     if _tool is None:
         _tool = next((each for each in _TOOLS if _monitoring.get_tool(each) is None), None)
@@ -101,7 +120,7 @@ def _monitor() -> bool:
         _monitoring.register_callback(_tool, events.PY_RETURN, _on_return)
         _monitoring.register_callback(_tool, events.PY_UNWIND, _on_unwind)
         _monitoring.set_events(_tool, events.PY_START | events.PY_UNWIND)
-        # The interpreter clears the modules while it still runs code.
+        # Remove the hook before shutdown, when code still runs although modules have been cleared.
         atexit.register(_monitoring.set_events, _tool, events.NO_EVENTS)
     return True
 
@@ -143,7 +162,11 @@ def _on_unwind(*_: object) -> None:
 
 
 def _profile(stack: contextlib.ExitStack) -> bool:
-    """Before Python 3.12. This slows down all code, so a request turns it off while it runs."""
+    """Installs the profile function that detects calls before Python 3.12.
+
+    Returns false if another profiler is running. `stack` gets the callbacks that uninstall it. A
+    profile function slows down all code, so `Request` suspends this one during an HTTP request.
+    """
     if {sys.getprofile(), threading.getprofile()} - {None, session.request_profile}:
         return False
     function = session.test and session.test.function
@@ -161,7 +184,8 @@ def _stop_profiling() -> None:
     if sys.getprofile() is _on_event:
         sys.setprofile(session.request_profile)
     else:
-        # Python also removes a profile function through which an exception has passed.
+        # A test has replaced the profile function, or Python has removed it because an exception,
+        # such as a `RecursionError`, was raised in it.
         session.notes.add(_PROFILE_LOST)
 
 
@@ -181,7 +205,8 @@ def _on_event(frame: FrameType, event: str, value: object) -> None:
             _on_event_in_request(frame, event, value)
         elif event == "return" and frame is calls.frame:
             operation = _operation(frame)
-            # Python 3.10 steps back, in order to repeat the instruction that waits.
+            # A coroutine that suspends at an `await` also causes a "return" event, which is
+            # ignored. Python 3.10 then points at the instruction before `YIELD_FROM`.
             if operation != "YIELD_VALUE" and _operation(frame, ahead=1) != "YIELD_FROM":
                 calls.end(value, has_raised=operation != "RETURN_VALUE")
     except Exception as error:
@@ -201,7 +226,7 @@ def _on_event_in_request(frame: FrameType, event: str, _: object) -> None:
 
 
 def _is_starting(frame: FrameType) -> bool:
-    """Returns false for a coroutine that resumes."""
+    """Returns whether a "call" event starts a function, instead of resuming a coroutine."""
     if frame.f_lasti < 0:
         return True
     return _operation(frame) == "RESUME" and frame.f_code.co_code[frame.f_lasti + 1] == 0

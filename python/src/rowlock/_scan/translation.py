@@ -1,7 +1,8 @@
-"""Translates the SQLAlchemy models of tests on SQLite for the server of the races.
+"""Translates SQLAlchemy models from SQLite to the database server on which the races run.
 
-Such models may never have met that server. Here they lose what only SQLite accepts, as far as the
-tables then behave as they did in the test. The command deals with what the server still refuses.
+If the tests use SQLite, the models may never have been used with a server. This module removes or
+replaces the features that only SQLite accepts, where the tables then still behave as they did in
+the test. ``rowlock`` itself handles any statement that the server still rejects.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ _KEY_CHARS = 255
 
 _NUMBER = re.compile(r"\(?([-+]?\d+(?:\.\d*)?)\)?")
 
-# SQLite has an interval as a time after 1970-01-01, and may have a UUID as 16 bytes.
+# SQLite expressions that convert a stored value for PostgreSQL. On SQLite, SQLAlchemy stores an
+# interval as a timestamp relative to 1970-01-01, and a UUID may be stored as 16 bytes.
 _INTERVAL = (
     "strftime('%s', substr({0}, 1, 19)) || ' seconds 0' || substr({0}, 21) || ' microseconds'"
 )
@@ -30,7 +32,11 @@ _UUID = "CASE typeof({0}) WHEN 'blob' THEN hex({0}) ELSE {0} END"
 
 
 def schema(models: Any, target: str, *, is_translated: bool) -> Schema:
-    """Returns the schema of a copy of the application's `MetaData`, which this changes."""
+    """Returns the SQL that creates the tables of a ``MetaData`` on the database `target`.
+
+    `is_translated` says that the tests use SQLite. The tables are then modified for the server, so
+    `models` must be a copy of the application's ``MetaData``.
+    """
     statements: list[tuple[Any, str]] = []
     omitted: set[str] = set()
 
@@ -62,7 +68,10 @@ def schema(models: Any, target: str, *, is_translated: bool) -> Schema:
 
 
 def use_plain_enums() -> None:
-    """Makes the engines of a run send an `Enum` as text, which is the type of its column."""
+    """Makes SQLAlchemy send an `Enum` to PostgreSQL as text.
+
+    A schema that was translated from SQLite has text columns in place of native enum types.
+    """
     import_module("sqlalchemy.dialects.postgresql.base").PGDialect.supports_native_enum = False
 
 
@@ -75,15 +84,20 @@ def _tables(element: Any) -> set[str]:
 
 
 def _translate(models: Any, dialect: Any) -> list[tuple[str, str, str]]:
-    """Changes the tables, and returns the `Schema.conversions`."""
+    """Modifies tables that were written for SQLite so that `dialect` can create them.
+
+    Returns the columns whose values have to be converted, as in `Schema.conversions`.
+    """
     is_postgres = dialect.name == "postgresql"
-    # Its enumerations need names, which must differ. SQLite has stored any text in them.
+    # Use text columns for enums on PostgreSQL. Its native enum types need distinct names, and would
+    # reject the other strings that SQLite may have stored.
     dialect.supports_native_enum = not is_postgres
     names = set(models.tables)
     conversions = []
     for table in models.tables.values():
         for key in table.foreign_key_constraints:
-            # SQLite accepts any target. The server can refuse this statement without the table.
+            # SQLite accepts a foreign key to any column, but a server may not. With a separate
+            # `ALTER TABLE`, a rejected foreign key does not keep the table from being created.
             key.use_alter = True
         for each in sorted([*table.constraints, *table.indexes], key=lambda each: str(each.name)):
             _rename(each, names)
@@ -100,7 +114,10 @@ def _translate(models: Any, dialect: Any) -> list[tuple[str, str, str]]:
 
 
 def _rename(constraint: Any, taken: set[str]) -> None:
-    """In SQLite, a name has any length, and that of a constraint need not be unique."""
+    """Renames a constraint or an index if its name is too long for a server, or is in `taken`.
+
+    SQLite allows names of any length, and does not require those of constraints to be unique.
+    """
     if not isinstance(name := constraint.name, str):
         return
     if name in taken or len(name.encode()) > _NAME_CHARS_MAX:
@@ -115,14 +132,15 @@ def _translate_column(column: Any, dialect: Any) -> None:
     column.type = _portable(_stored_type(column.type, dialect), dialect)
     kind = column.type
     if dialect.name != "postgresql" and isinstance(kind, sa.String):
-        # SQLite's collations do not exist there, and the default one ignores case.
+        # MySQL lacks SQLite's collations, such as `NOCASE`, and its default one ignores case.
         kind = column.type = kind.copy()
         kind.collation = None
         if not kind.length and not isinstance(kind, sa.Text):
             column.type = sa.String(_KEY_CHARS) if _is_in_key(column) else sa.Text()
     default = getattr(column.server_default, "arg", None)
     if number := _NUMBER.fullmatch(getattr(default, "text", "")):
-        # The server converts a string to any type, but a number not even to a Boolean.
+        # Quote a numeric default. The server converts a string literal to the column's type, but
+        # PostgreSQL rejects `DEFAULT 0` for a Boolean column, for example.
         column.server_default = sa.DefaultClause(number[1])
 
 
@@ -143,9 +161,12 @@ def _stored_type(kind: Any, dialect: Any) -> Any:
 
 
 def _portable(kind: Any, dialect: Any) -> Any:
-    """Replaces a type of another database, such as ``DATETIME`` or ``TINYINT``, by its kind."""
+    """Replaces a type that is specific to another database by SQLAlchemy's generic equivalent.
+
+    For example, ``DATETIME`` becomes ``DateTime``, and MySQL's ``TINYINT`` becomes ``Integer``.
+    """
     module = type(kind).__module__
-    # The server decides about a type that the application or another library has defined.
+    # A type from the application or another library is kept. The server may then reject it.
     if not module.startswith("sqlalchemy.") or f".dialects.{dialect.name}." in module:
         return kind
     if isinstance(kind, sa.Enum):
@@ -163,7 +184,11 @@ def _conversion(kind: Any) -> str | None:
 
 
 def _own_sequence(table: Any, dialect: Any) -> str:
-    """SQLite ignores the `Sequence` of a key. The command sets only one that the key owns."""
+    """Returns the SQL that makes a table's primary key own the `Sequence` that its model declares.
+
+    SQLite ignores such a sequence, so on the server it has to be advanced past the rows that are
+    copied from the test. ``rowlock`` does that only for a sequence that a column owns.
+    """
     names = dialect.identifier_preparer
     return "".join(
         f"ALTER SEQUENCE {names.format_sequence(key.default)} "

@@ -1,4 +1,4 @@
-"""The adapter for Flask."""
+"""Records and replays the requests to a Flask application."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PLACEHOLDER = re.compile(r"<(?:[^<>]*:)?(\w+)>")
 
 def install() -> None:
     flask = import_module("flask")
-    # Middleware replaces `wsgi_app`, and may have done so already.
+    # Hook `__call__` and not `wsgi_app`, which middleware may already have replaced on an instance.
     original, preprocess = flask.Flask.__call__, flask.Flask.preprocess_request
 
     @functools.wraps(original)
@@ -46,10 +46,11 @@ def install() -> None:
             finally:
                 with request.guard():
                     environ.pop(_KEY, None)
-                    # A context that the test has pushed postpones the teardown, which may commit.
+                    # If the test has pushed an application context, Flask postpones the teardown
+                    # functions, which may commit the session. So changes may still be unflushed.
                     sqlalchemy.record_unflushed(request)
 
-    # Before Flask 2.3, signals work only if blinker is installed.
+    # The signal `request_started` is not used, since before Flask 2.3 it needs the package blinker.
     @functools.wraps(preprocess)
     def note_route(*arguments: Any, **keywords: Any) -> Any:
         with guard:
@@ -72,7 +73,8 @@ def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Resp
         head[:] = int(status[:3]), {name.lower(): value for name, value in headers}
         return chunks.append
 
-    # A request shares a context that the test has pushed, and then does not tear it down.
+    # If the test has pushed an application context, the request may reuse it, and then does not run
+    # its teardown functions. Production would run them, so they are called below.
     has_context = flask.has_app_context() and flask.current_app._get_current_object() is app
     teardowns: list[object] = []
     failure = None
