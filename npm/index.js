@@ -114,7 +114,10 @@ function parseObjects(stdout) {
   for (const line of stdout.split("\n").filter(Boolean)) {
     const object = JSON.parse(line);
     if (object.type === "case" && objects.case) {
-      throw new RowlockError("the options select several cases, but a check has one result");
+      throw new RowlockError(
+        "the options select several cases, but a check has one result; pass at most one database " +
+          "and one isolation level",
+      );
     }
     objects[object.type] = object;
   }

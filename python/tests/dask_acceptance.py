@@ -98,7 +98,13 @@ def main():
             client.wait_for_workers(2)
             start = time.monotonic()
             if stage == "seeds":
-                seeds = [os.path.relpath(QUEUE), "--variant=", "--seed=1-4", "--random=100", *REPORT]
+                seeds = [
+                    os.path.relpath(QUEUE),
+                    "--variant=",
+                    "--seed=1-4",
+                    "--random=100",
+                    *REPORT,
+                ]
                 result = check(seeds, scheduler=client, capture_output=True)
                 objects = compare(result, single_machine(seeds))
                 found = [o for o in objects if o.get("property") == "a job is finished once"]

@@ -202,7 +202,7 @@ def test_a_call_under_a_lock_of_its_test_is_skipped(shop, record):
     free, perhaps_locked, locked = record(test).requests
     assert (free.is_internal, perhaps_locked.is_internal) == (False, True)
     assert perhaps_locked.reason == "the scan has stopped"
-    assert locked.reason == "its test takes a lock before it calls it"
+    assert locked.reason == "the test takes a lock before it calls the function"
 
 
 def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):

@@ -83,8 +83,10 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     skipped = {route: each["reason"] for route, each in by_route(objects, "skipped").items()}
     assert "no response" in skipped.pop("POST /hang")
     assert skipped == {
-        "POST /mocked": "a function of the test runs SQL during the request",
-        "POST /threaded": "the test sends it from another thread",
+        "POST /mocked": (
+            "a mock or a callback that the test defines runs SQL when the application calls it"
+        ),
+        "POST /threaded": "the test sends the request from another thread",
     }
     # Three are the pairs of buy, close and restock, and one is that of pay and upload. The test of
     # spend has other settings.

@@ -94,6 +94,21 @@ def test_the_exception_of_a_signal_handler_passes_through_the_client(time_out, i
     assert client.failure is None
 
 
+@pytest.mark.parametrize(
+    "error, cause", [(recorder.Skip("no model"), "no model"), (KeyError(1), "KeyError: 1")]
+)
+def test_a_schema_that_cannot_be_generated_has_a_reason_and_a_remedy(error, cause):
+    # `rowlock` asks for the schema, and replies with the error that it gets as the answer.
+    client, sent = Client(Path("/unused"), 0), []
+    client._socket = mock.Mock(sendall=sent.append)
+    client._socket.recv = lambda _: sent[-1] if len(sent) > 1 else b'{"ask": "schema"}\n'
+    database, request = mock.Mock(**{"schema.side_effect": error}), Request()
+    with request.guard():
+        client.send({}, lambda _: recorder._schema(database, "postgres"))
+    assert request.reason.endswith(f"cannot create its tables on a database server: {cause}")
+    assert (request.remedy, failures) == (recorder._USE_SERVER, {})
+
+
 def test_a_library_that_looks_at_its_caller_is_no_signal_handler():
     def warn():
         caller = sys._getframe(1)
@@ -369,7 +384,7 @@ def test_a_failure_skips_only_its_test_and_is_reported_once(recording, monkeypat
     assert is_skipped == {"a": True, "b": False, "c": True}
     assert problems(recording) == [
         "it could not record a and 1 more, because of an error in Rowlock "
-        "(LookupError at rowlock/_scan/recorder.py:N: injected)"
+        "(LookupError at rowlock/_scan/recorder.py:N: injected); please report this bug"
     ]
 
 
@@ -377,7 +392,7 @@ def test_the_message_is_left_out_if_the_secrets_of_the_test_are_unknown(recordin
     monkeypatch.setattr(Request, "_pause", fail)
     run_test(recording, "a", has_failure=True, has_passed=False)
     [problem] = problems(recording)
-    assert problem.endswith("(LookupError at rowlock/_scan/recorder.py:N)")
+    assert problem.endswith("(LookupError at rowlock/_scan/recorder.py:N); please report this bug")
 
 
 def test_a_failure_between_tests_is_not_blamed_on_the_next(recording):
@@ -386,7 +401,7 @@ def test_a_failure_between_tests_is_not_blamed_on_the_next(recording):
     run_test(recording, "a", has_failure=False)
     assert session.client.sent[0]["requests"][0]["skip"] != recorder.HOOK_FAILED[0]
     [problem] = problems(recording)
-    assert problem.endswith("outside the tests")
+    assert problem.endswith("outside the tests; please report this bug")
 
 
 @pytest.mark.parametrize("has_used_client", [False, True])

@@ -27,7 +27,10 @@ class Function:
 
     def __init__(self, function: Callable[..., object]) -> None:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"{function!r} is a generator function, so calling it runs nothing")
+            raise TypeError(
+                f"{function!r} is a generator function, so calling it runs nothing; pass an "
+                "ordinary function or a coroutine function"
+            )
         signature = inspect.signature(function)
         first = next(iter(signature.parameters.values()), None)
         self.function = function
@@ -39,7 +42,10 @@ class Function:
         try:
             signature.bind(*self.arguments("url"))
         except TypeError:
-            raise TypeError(f"{function!r} may require only the database URL") from None
+            raise TypeError(
+                f"{function!r} must be callable with no argument, or with only the database URL; "
+                "bind its other arguments with functools.partial"
+            ) from None
 
     def arguments(self, url: str) -> list[str]:
         return [url] if self.takes_url else []

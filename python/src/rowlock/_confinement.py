@@ -56,13 +56,18 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
     connection.send(b"\0")
     reply, entrance, _, _ = socket.recv_fds(connection, 1, _DESCRIPTORS_MAX)
     if not reply:
-        raise ConnectionError("Rowlock did not take over the process")
+        raise ConnectionError(
+            "Rowlock closed its connection before it began to supervise this fork"
+        )
     if supervisor["virtual_time"]:
         _vdso.bypass()
     if "view" not in request:
         return
     if len(os.listdir("/proc/self/task")) > 1:
-        raise OSError("a library has started a thread in the forked process")
+        raise OSError(
+            "a library has started a thread in the forked process, so Rowlock cannot keep that "
+            "process from changing real files; turn off the library's background threads in tests"
+        )
     if request["view"]["overlay"]:
         _join(*entrance)
         # A request without a URL starts another fork server. That has to keep its capabilities,

@@ -31,7 +31,10 @@ def replace(path: Path, content: bytes) -> None:
     for link in filter(Path.is_symlink, path.parents):
         is_shared = link.parent.stat().st_mode & stat.S_IWOTH
         if is_shared and link.lstat().st_uid not in (0, os.geteuid()):
-            raise PermissionError(f"{link} is another user's link in a shared directory")
+            raise PermissionError(
+                f"{link} is another user's link in a shared directory, so Rowlock does not follow "
+                "it; choose another path"
+            )
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(f".rowlock-{secrets.token_hex(8)}")
     try:

@@ -93,7 +93,10 @@ def parse_objects(output: str) -> dict[str, Any]:
     objects: dict[str, Any] = {}
     for each in map(json.loads, filter(None, output.split("\n"))):
         if each["type"] == "case" and "case" in objects:
-            raise RowlockError("the options select several cases, but a check has one result")
+            raise RowlockError(
+                "the options select several cases, but a check has one result; pass at most one "
+                "database and one isolation level"
+            )
         objects[each["type"]] = each
     return objects
 

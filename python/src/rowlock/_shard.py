@@ -75,7 +75,9 @@ def _unpack(work: Work, root: Path) -> Path:
     for name, content in work.files.items():
         path = directory / name
         if not path.resolve().is_relative_to(root.resolve()):
-            raise RowlockError(f"{name} leads above the root directory")
+            raise RowlockError(
+                f"the path {name} leads above the root directory; remove its surplus `..`"
+            )
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(content)
     return directory

@@ -44,8 +44,10 @@ def bypass() -> None:
                     code = b"\xb8" + struct.pack("I", _SYSTEM_CALLS[name]) + b"\x0f\x05\xc3"
                     os.pwrite(memory.fileno(), code, address)
     except OSError as error:
-        advice = "cannot control the clock of the function"
-        raise OSError(f"{advice} ({error})") from None
+        raise OSError(
+            f"cannot control the clock of the function ({error}); run the check on a system that "
+            "lets a process write to /proc/self/mem"
+        ) from None
 
 
 def _symbols(base: int) -> dict[bytes, int]:

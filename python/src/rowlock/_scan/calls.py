@@ -63,12 +63,12 @@ _WRITING_CALLS_PER_TEST = 4
 
 # The reasons for skipping a call, each with its remedy.
 _LOCKED = (
-    "every request or call that runs it in the tests takes a lock first",
-    "if production also runs it alone, scan its test alone",
+    "every request or call that reaches the function in the tests takes a lock first",
+    "if production also calls it without a lock, scan only the test that calls it directly",
 )
 _LOCKED_BY_TEST = (
-    "its test takes a lock before it calls it",
-    "if production calls it without a lock, do so in a test too",
+    "the test takes a lock before it calls the function",
+    "if production calls the function without a lock, add a test that does the same",
 )
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR

@@ -69,6 +69,9 @@ class Client:
         `answer` is called with each of them. The exchange has a timeout only if `answer` is given,
         since the reply to another message may have to wait for races to finish.
 
+        An exception from `answer` is sent as an error, with the name of its class. That name is
+        omitted for a `ScanError`, whose text is already written for the user.
+
         Raises:
             ScanError: If the reply is an error, or the connection is lost.
         """
@@ -83,7 +86,8 @@ class Client:
                 except Exception as error:
                     if is_interruption(error):
                         raise
-                    message = {"error": f"{type(error).__name__}: {text_of(error).strip()}"}
+                    kind = "" if isinstance(error, ScanError) else f"{type(error).__name__}: "
+                    message = {"error": kind + text_of(error).strip()}
         if "ok" not in reply:
             raise ScanError(reply.get("error"))
         return reply["ok"]
@@ -113,7 +117,10 @@ class Client:
             # has to reach the test, and does not mean that the connection was lost.
             if is_interruption(error) or not isinstance(error, (OSError, ValueError)):
                 raise
-            self.failure = f"the connection to rowlock was lost ({error})"
+            self.failure = (
+                f"the connection to rowlock was lost ({error}); if no error above says why, please "
+                "report this as a bug in Rowlock"
+            )
             raise ScanError(self.failure) from None
 
     def _receive(self, socket: _socket.socket) -> Any:

@@ -79,7 +79,10 @@ class Command:
         if not socket.exists() and self._process.poll() is not None:
             raise RowlockError("rowlock has ended with the error above")
         if not socket.exists():
-            raise RowlockError("rowlock did not start")
+            raise RowlockError(
+                f"rowlock was not ready after {_START_SECONDS} seconds; if the machine is not "
+                "overloaded, please report this as a bug in Rowlock"
+            )
         return self._client
 
     def finish(
@@ -117,7 +120,10 @@ class Command:
         self._client.close()
         status, lines = self._process.wait(), self._lines()
         if status != 0 and status not in _VERDICTS:
-            problems = [f"rowlock exited with status {status}"]
+            problems = [
+                f"rowlock exited with status {status}; if no error above says why, please report "
+                "this as a bug in Rowlock"
+            ]
         elif status == _INCONCLUSIVE and not any(each.has_statements for each in remarks):
             # No SQL was recorded. `rowlock` does not know why, but the test processes do.
             obstacle = max(remarks, key=lambda each: (each.has_requests, each.has_tests)).obstacle

@@ -330,8 +330,9 @@ def _record_statement(cursor: Any, sql: Any) -> None:
         with request.guard():
             if not _is_default_database(cursor.db):
                 raise Skip(
-                    f"it uses a second database, `{cursor.db.alias}`",
-                    'add `"TEST": {"MIRROR": "default"}` to its settings, if it is a replica',
+                    f"the application uses a second database, `{cursor.db.alias}`",
+                    'if that database is a replica, add `"TEST": {"MIRROR": "default"}` to its '
+                    "entry in DATABASES",
                 )
             if (
                 isinstance(request, Call)
@@ -586,7 +587,7 @@ def _offline_editor(target: str) -> Any:
     """Returns a schema editor that collects its statements, and never connects."""
 
     def refuse() -> None:
-        raise Skip("the schema cannot be generated from the models without a server")
+        raise Skip("Django needs a connection to the server to generate their definitions")
 
     connection = _unconnected(target)
     connection.ensure_connection = connection.connect = refuse

@@ -57,8 +57,11 @@ class Arguments:
             if is_interruption(error):
                 raise
             # Any error is possible, since a custom field runs code of the application.
-            reason = f"the rows of its arguments could not be read ({type(error).__name__})"
-            raise Skip(reason, "add a test of the request or the task that calls it") from None
+            raise Skip(
+                "the scan could not reload the model objects among the function's arguments, "
+                f"because reading their rows raised {type(error).__name__}",
+                "add a test of the request or the task that calls the function",
+            ) from None
 
     def load(self, unchanged: list[list[str]]) -> bool:
         """Reloads fields of the objects from the database, before the call is replayed.

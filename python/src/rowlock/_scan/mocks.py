@@ -59,7 +59,10 @@ def install() -> None:
                 _watch_records(sys.modules[name])
                 _watch_patches(sys.modules[name])
             except AttributeError:
-                session.notes.add(f"Calls of mocks are not compared with this version of `{name}`.")
+                session.notes.add(
+                    f"The scan does not support this version of `{name}`, so it cannot notice that "
+                    "a race calls a mock too often. Please report this as a bug in Rowlock."
+                )
 
 
 def effects(test: Test) -> dict[str, float]:

@@ -76,7 +76,12 @@ _READING = (
 HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
 _INTERRUPTED = "its test was interrupted"
 
-_SEND_ALONE = "also send it in a test without threads or concurrent tasks"
+_SEND_ALONE = "also send the request in a test without threads or concurrent tasks"
+
+# The errors that `_schema` has raised, and their remedy. Only tests on SQLite get them. For
+# PostgreSQL, `rowlock` reports why `pg_dump` has failed instead.
+_schema_errors: set[str] = set()
+_USE_SERVER = "run the tests on PostgreSQL, MySQL or MariaDB"
 
 
 class Skip(Exception):
@@ -360,10 +365,10 @@ class Request:
         test.requests.append(self)
         session.running.append(self)
         if not self._on_any_thread and threading.get_ident() != test.thread:
-            self.skip("the test sends it from another thread", _SEND_ALONE)
+            self.skip("the test sends the request from another thread", _SEND_ALONE)
         if len(session.running) > 1:
             for request in list(session.running):
-                request.skip("the test sends it while another request is running", _SEND_ALONE)
+                request.skip("the test sends the request while another one is running", _SEND_ALONE)
         self.is_recording = True
 
     def __exit__(self, *_: object) -> None:
@@ -457,11 +462,16 @@ class Request:
         if client is None or test is None:
             raise Skip("the scan has stopped")
         if sum(type(each) is type(self) for each in test.requests if each.fork) >= _FORKS_MAX:
-            raise Skip(f"its test has sent {_FORKS_MAX} requests before it", "split the test")
+            raise Skip(
+                f"a scan records only the first {_FORKS_MAX} requests and the first {_FORKS_MAX} "
+                "direct calls of a test",
+                "split the test",
+            )
         # pyfakefs replaces `os` in every module. A fork needs real files for its imports.
         if type(os) is not ModuleType:
             raise Skip(
-                "its test has a fake file system", "also send it in a test with the real one"
+                "its test has a fake file system",
+                "add a test that runs the same code on the real file system",
             )
         self._find_database()
         if session.is_noting:
@@ -479,7 +489,10 @@ class Request:
         self._written_bytes = paused.written_bytes()
         with paused.unmocked():
             for path in _inherited.large_files():
-                session.notes.add(f"The races cannot use {path}, which is open and exceeds 16 MiB.")
+                session.notes.add(
+                    f"The races cannot use {path}, because the tests keep it open and it exceeds "
+                    "16 MiB. If the application needs that file, make it smaller."
+                )
 
     def _find_database(self) -> None:
         if database := next((each for each in databases if each.vendor()), None):
@@ -490,7 +503,7 @@ class Request:
         elif not any(each.defers(self) for each in databases):
             raise Skip(
                 "the scan did not find the database of its test",
-                "send it in a test that may use the default database",
+                "send the request in a test that is allowed to use the default database",
             )
 
     def read_state(self, database: Database) -> None:
@@ -508,7 +521,7 @@ class Request:
                 return [[_text(value) for value in row] for row in database.query(question["sql"])]
             if question["ask"] == "url":
                 return database.url()
-            return database.schema(question["database"])._asdict()
+            return _schema(database, question["database"])._asdict()
 
         minute = _mocked_minute(client.directory)
         with paused.unmocked():
@@ -559,7 +572,9 @@ class Request:
             except Skip as error:
                 self.skip(str(error), error.remedy)
             except ScanError as error:
-                self.skip(str(error))
+                # The text of a failure of `_schema` comes back through `rowlock`, which repeats it
+                # for later requests on the same tables without asking again.
+                self.skip(str(error), _USE_SERVER if str(error) in _schema_errors else None)
             except BaseException as error:
                 if is_interruption(error):
                     self.skip(_INTERRUPTED)
@@ -669,8 +684,8 @@ def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> R
             request.locks.take(sql, is_held, request.stack())
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip(
-                "a function of the test runs SQL during the request",
-                "also send it in a test without that mock or callback",
+                "a mock or a callback that the test defines runs SQL when the application calls it",
+                "add a test that runs the same code without that mock or callback",
             )
     return request
 
@@ -693,6 +708,22 @@ def fetch(
             restore.callback(cursor.execute, "ROLLBACK TO SAVEPOINT rowlock")
         cursor.execute(sql, *parameters)
         return list(cursor.fetchall()) if cursor.description else []
+
+
+def _schema(database: Database, target: str) -> Schema:
+    """Calls `Database.schema`, and turns its failure into a `ScanError` that a user can read."""
+    try:
+        return database.schema(target)
+    except Exception as error:
+        if is_interruption(error):
+            raise
+        kind = "" if isinstance(error, Skip) else f"{type(error).__name__}: "
+        reason = (
+            "the test uses SQLite, and the scan cannot create its tables on a database server: "
+            f"{kind}{text_of(error).strip()}"
+        )
+        _schema_errors.add(reason)
+        raise ScanError(reason) from None
 
 
 def _digest(value: object) -> str:

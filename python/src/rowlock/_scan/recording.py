@@ -30,7 +30,10 @@ _ADAPTERS = {
 }
 
 _CALLS = "calls.json"
-_PROFILER = "a profiler is running, so it cannot tell which requests run the changed functions"
+_PROFILER = (
+    "a profiler is running, so the scan cannot tell which requests run the changed functions; run "
+    "the tests without the profiler"
+)
 
 
 class Remarks(NamedTuple):
@@ -175,7 +178,8 @@ class Recording:
             self._has_used_client |= not isinstance(request, calls.Call)
             if request in session.running:
                 request.skip(
-                    "it was still running when its test ended", "have the test wait for it"
+                    "the request was still running when its test ended",
+                    "have the test wait for the response",
                 )
             if failures:
                 # Its statements or its effects may be incomplete.
@@ -252,5 +256,6 @@ def _problem(failure: Failure, message: str, tests: list[str]) -> str:
         text = f"it could not record {tests[0]}{others}, because of {error}"
     else:
         text = f"it may have missed requests, because of {error} outside the tests"
+    text += "; please report this bug"
     # The text is sent to `rowlock` as JSON, which has to be valid Unicode.
     return text.encode(errors="backslashreplace").decode()

@@ -41,18 +41,18 @@ _Result = TypeVar("_Result")
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
 _MIXED_CHANGES = (
-    "it saves changes that the test has not flushed, along with its own",
-    "flush the session before the request",
+    "the application saves its changes together with changes that the test has not flushed",
+    "have the test flush the session before it runs the application's code",
 )
 
 _UNFLUSHED_ASYNC = (
-    "it leaves its changes unflushed in an asynchronous session",
+    "the function leaves its changes unflushed in an asynchronous session",
     "add a test of a caller that flushes or commits them",
 )
 
 _UNSHARED_CACHE = (
-    "The requests did not share the caches of cachelib, so a lock in one had no effect. To share "
-    "them, install a synchronous driver, such as psycopg or PyMySQL."
+    "The racing requests did not share the caches of cachelib, so a lock in such a cache had no "
+    "effect. To share them, install a synchronous database driver, such as psycopg or PyMySQL."
 )
 
 _SESSION_CLASSES = (
@@ -278,7 +278,10 @@ class _Adapter(Database):
     def _check_database(self, engine: Any) -> None:
         previous, self._address = self._address, _address(engine)
         if previous not in (None, self._address):
-            raise Skip("it uses more than one database", "give its engines the same test database")
+            raise Skip(
+                "the application uses more than one database",
+                "point all its engines at the same test database",
+            )
 
     def _read_state(self, request: Request, engine: Any, proxy: Any, cursor: Any = None) -> None:
         dialect = engine.dialect
@@ -402,7 +405,7 @@ class _Adapter(Database):
             copy.naming_convention = table.metadata.naming_convention
             table.to_metadata(copy)
         if not copy.tables:
-            raise LookupError("no model describes the tables of the first database that it uses")
+            raise Skip("no SQLAlchemy model describes any of those tables")
         return copy
 
     def _has_created(self, table: Any) -> bool:
@@ -700,8 +703,10 @@ def _borrow(session: Any, bind: Any) -> Iterator[Any]:
         elif _sqlalchemy.has_own_creator(pool) or _address(bind.engine) == id(pool):
             # A new pool could close the test's connection, or would open another database.
             raise Skip(
-                "it sends no statement, so the rows of its test cannot be read",
-                "have the test's dependency commit its session, as production does",
+                "the application leaves its changes in a session without sending any SQL, so the "
+                "scan has no connection on which to read the rows of the test",
+                "commit the session within the request or call, as production does, for example "
+                "in the test's dependency override",
             )
         else:
             # The test's pool may be exhausted, or belong to another event loop.
@@ -711,7 +716,7 @@ def _borrow(session: Any, bind: Any) -> Iterator[Any]:
         loop = getattr(_driver(proxy), "_loop", None)
         if loop not in (None, asyncio.events._get_running_loop()):
             raise Skip(
-                "its session belongs to another event loop",
+                "the session and the application use different event loops",
                 "run the test and the application on one loop, as httpx's AsyncClient does",
             )
         yield proxy

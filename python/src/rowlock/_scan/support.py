@@ -105,7 +105,10 @@ def obstacle(has_tests: bool, has_requests: bool) -> str:
     if has_requests:
         return _why_no_statement()
     if not has_tests:
-        return "Nothing was recorded, because no test has passed in the process of the scan."
+        return (
+            "Nothing was recorded, because no test has passed in a process that the scan observes. "
+            "Make sure that some tests pass, and do not use Django's `--parallel`."
+        )
     framework = next(iter(_loaded(_FRAMEWORKS)), "a web framework")
     return unrecorded_framework() or (
         f"The tests sent no request through the test client of {framework}, and called no code "

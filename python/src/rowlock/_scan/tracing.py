@@ -28,10 +28,14 @@ from rowlock._scan.sources import Source
 _TOOLS = (4, 3)
 _VARARGS = inspect.CO_VARARGS
 
-_PROFILER = "Direct calls were not recorded, because a profiler is running."
+_PROFILER = (
+    "The tests' direct calls of application functions were not recorded, because a profiler is "
+    "running. To record them, run the tests without it."
+)
 _PROFILE_LOST = (
-    "Some direct calls may not have been recorded, because a test has started a profiler, "
-    "overflowed the stack or been interrupted by a signal."
+    "Some of the tests' direct calls of application functions may not have been recorded, because "
+    "a test has started a profiler, overflowed the stack or been interrupted by a signal. Python "
+    "3.12 and later do not have this limitation."
 )
 
 _monitoring: Any = getattr(sys, "monitoring", None)

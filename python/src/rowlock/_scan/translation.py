@@ -52,7 +52,8 @@ def schema(models: Any, target: str, *, is_translated: bool) -> Schema:
                 omitted.add(table.name)
                 session.notes.add(
                     f"Requests that use the table `{table.name}` cannot be raced, because its "
-                    f"model has no translation for {target}: {error}"
+                    f"model cannot be translated from SQLite to {target} ({error}). To race them, "
+                    "run the tests on the database that production uses."
                 )
 
     # With this style, a percent sign is not doubled.
