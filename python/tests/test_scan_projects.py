@@ -146,6 +146,12 @@ def test_an_unsupported_library_is_named(load, modules, has_requests, name):
     assert f" {name}. Instead, use `rowlock scan --server`" in message
 
 
+def test_sqlalchemy_hides_no_driver_if_only_the_scan_has_imported_it(load):
+    load("flask", "sqlalchemy", "psycopg2")
+    assert "psycopg2" in support.obstacle(True, True, has_imported_orm=True)
+    assert "psycopg2" not in support.obstacle(True, True, has_imported_orm=False)
+
+
 def test_a_script_of_another_framework_gets_no_advice_for_django(load, tmp_path):
     load("flask")
     (tmp_path / "manage.py").write_text("from flask.cli import FlaskGroup")

@@ -1,7 +1,12 @@
 """The writes that a scan expects from changes that are still in a session of SQLAlchemy."""
 
+from unittest import mock
+
+import pytest
 from sqlalchemy import Column, ForeignKey, Integer, Table, create_engine, event, inspect, orm
 
+from rowlock._scan import recorder
+from rowlock._scan import sqlalchemy as adapter
 from rowlock._scan.sqlalchemy import _outline
 
 
@@ -35,4 +40,33 @@ def test_the_verbs_for_a_changed_relationship_are_those_of_its_flush():
             session.flush()
             assert sent[-1].startswith(expected)
     engine.dispose()
+    base.registry.dispose()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("is_noting", [False, True])
+def test_only_the_changes_of_a_call_are_left_to_its_caller(monkeypatch, is_async, is_noting):
+    base = orm.declarative_base()
+
+    class Member(base):
+        __tablename__ = "member"
+        id = Column(Integer, primary_key=True)
+
+    engine = create_engine("sqlite://")
+    of_test, of_call = orm.Session(engine), orm.Session(engine)
+    monkeypatch.setattr(adapter, "_sessions", lambda: [of_test, of_call])
+    monkeypatch.setattr(adapter, "_async_proxy", lambda _: is_async)
+    monkeypatch.setattr(recorder.session, "is_noting", is_noting)
+    call = mock.Mock(is_job=False, statements=[], hints={}, needs_state=lambda _: False)
+    database = adapter._Adapter()
+
+    of_test.add(Member())
+    database.defers(call)
+    database.record_deferred_writes(call)
+    assert (call.statements, call.skip.called, call.hints) == ([], False, {})
+
+    of_call.add(Member())
+    database.record_deferred_writes(call)
+    assert (call.statements, call.skip.called) == (["INSERT INTO member"], is_async)
+    assert ("leaves_commit" in call.hints) == (not is_noting)
     base.registry.dispose()

@@ -93,6 +93,8 @@ class Recording:
         self._adapters = dict(_ADAPTERS)
         self._has_tests = self._has_requests = self._has_statements = False
         self._has_used_client = False
+        # Whether the scan itself has imported SQLAlchemy, or None before the first recorded test.
+        self._has_imported_orm: bool | None = None
         self._test_name = "a test"
         # For each exception in the scan's own code: its first message, and the tests in which it
         # has occurred.
@@ -132,7 +134,8 @@ class Recording:
         self._test_name = name
         if self._wanted is not None and name not in self._wanted:
             return
-        support.import_orm()
+        if self._has_imported_orm is None:
+            self._has_imported_orm = support.import_orm()
         self.install_adapters()
         if (session.edits.lines or session.edits.constants) and not tracing.follow_edits():
             self._unsupported.append(_PROFILER)
@@ -241,7 +244,9 @@ class Recording:
         if self._unsupported:
             obstacle = self._unsupported[0]
         else:
-            obstacle = support.obstacle(self._has_tests, self._has_requests)
+            obstacle = support.obstacle(
+                self._has_tests, self._has_requests, bool(self._has_imported_orm)
+            )
         seen = self._has_tests, self._has_requests, self._has_statements
         blind_spot = support.unrecorded_framework() if self._wanted is None else ""
         known_calls = sorted(self._writing_calls), sorted(self._visits)

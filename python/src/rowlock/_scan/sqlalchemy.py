@@ -37,6 +37,8 @@ from rowlock._scan.recorder import (
 from rowlock._scan.support import USE_OTHER_DATABASE
 
 _Result = TypeVar("_Result")
+# A session, its unflushed changes now, and those that it had when the request began.
+_ChangedSession = tuple[Any, dict[Any, object], dict[Any, object]]
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
@@ -165,11 +167,14 @@ class _Adapter(Database):
         sent = len(call.statements)
         if not any(map(_async_proxy, _sessions())):
             self.record_unflushed(call)
-        elif not any(map(recorder.may_write, call.statements)) and self._has_new_changes():
-            # The rows of an asynchronous session can be read only while it sends a statement.
-            call.skip(*_UNFLUSHED_ASYNC)
-            self.record_unflushed(call)
-        if self._commits_call:
+        elif not any(map(recorder.may_write, call.statements)):
+            if changed := list(self._changed_sessions()):
+                # The rows of an asynchronous session can be read only while it sends a statement.
+                call.skip(*_UNFLUSHED_ASYNC)
+                self._record_changes(call, changed)
+        # The rest matters only for a race, and may search the heap. A call is never raced from a
+        # run of the tests that only notes their SQL.
+        if self._commits_call or recorder.session.is_noting:
             return
         is_open = any(each.is_active for each in self._written_in)
         if len(call.statements) > sent or (is_open and not _has_replaced_commit()):
@@ -177,10 +182,12 @@ class _Adapter(Database):
             # arguments, such as `db.session`. So it relies on its caller to commit.
             call.hints["leaves_commit"] = call.is_internal = True
 
-    def _has_new_changes(self) -> bool:
-        """Returns whether a session has unflushed changes that it lacked when the call began."""
-        changes = ((_changes(each), self._unflushed.get(each.hash_key)) for each in _sessions())
-        return any(now and now != earlier for now, earlier in changes)
+    def _changed_sessions(self) -> Iterator[_ChangedSession]:
+        """Yields the sessions with unflushed changes other than those from before the request."""
+        for session in _sessions():
+            now, earlier = _changes(session), self._unflushed.get(session.hash_key, {})
+            if now and now != earlier:
+                yield session, now, earlier
 
     def replay_call(self, call: Call) -> Response:
         def load() -> None:
@@ -259,11 +266,13 @@ class _Adapter(Database):
                 self._engine = self._proxy = None
 
     def record_unflushed(self, request: Request) -> None:
+        self._record_changes(request, self._changed_sessions())
+
+    def _record_changes(self, request: Request, changed: Iterable[_ChangedSession]) -> None:
         if request is not self._request:
             return
-        for session in _sessions():
-            earlier = self._unflushed.get(session.hash_key, {})
-            for state, change in _changes(session).items():
+        for session, now, earlier in changed:
+            for state, change in now.items():
                 if change == earlier.get(state) or not (writes := _outline(session, state)):
                     continue
                 request.statements += writes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib.metadata
 import os
 import re
@@ -57,7 +56,6 @@ _USE_SERVER = (
 )
 
 
-@functools.cache
 def import_orm() -> bool:
     """Imports SQLAlchemy if it is installed and no ORM is loaded yet, and returns whether it did.
 
@@ -100,10 +98,14 @@ def _version(module: str) -> str:
     return ""
 
 
-def obstacle(has_tests: bool, has_requests: bool) -> str:
-    """Returns the message for a scan that has recorded no SQL, with a cause and a remedy."""
+def obstacle(has_tests: bool, has_requests: bool, has_imported_orm: bool = False) -> str:
+    """Returns the message for a scan that has recorded no SQL, with a cause and a remedy.
+
+    `has_imported_orm` says that the scan itself has imported SQLAlchemy, whose presence then does
+    not show that the application uses it.
+    """
     if has_requests:
-        return _why_no_statement()
+        return _why_no_statement(has_imported_orm)
     if not has_tests:
         return (
             "Nothing was recorded, because no test has passed in a process that the scan observes. "
@@ -124,9 +126,9 @@ def unrecorded_framework() -> str:
     return f"A scan of tests cannot record requests to {frameworks[0]}. Instead, {_USE_SERVER}."
 
 
-def _why_no_statement() -> str:
+def _why_no_statement(has_imported_orm: bool) -> str:
     library = next(iter(_loaded(_OTHER_ORMS)), None)
-    has_sqlalchemy = "sqlalchemy" in sys.modules and not import_orm()
+    has_sqlalchemy = "sqlalchemy" in sys.modules and not has_imported_orm
     if library is None and "django.db" not in sys.modules and not has_sqlalchemy:
         library = next((each for each in _DRIVERS if each in sys.modules), None)
         if "pymongo" in sys.modules and library is None:
