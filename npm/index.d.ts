@@ -27,7 +27,7 @@ export interface Options {
   /** The services that the program may use, each as `HOST:PORT` or a URL. */
   allowServices?: Many<string>;
   /** Further services that the program may use, and that you declare not to affect the result. */
-  ignoreServices?: Many<string>;
+  trustServices?: Many<string>;
   /** Lets the program connect to addresses other than Rowlock's, including your own databases. */
   allowNetwork?: boolean;
 

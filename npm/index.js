@@ -46,7 +46,7 @@ const ARGUMENTS = {
   count: each("--count"),
   mayFail: flag("--may-fail"),
   allowServices: each("--allow-service"),
-  ignoreServices: each("--ignore-service"),
+  trustServices: each("--trust-service"),
   allowNetwork: flag("--allow-network"),
   requests: each("--request", request),
   headers: (headers) => Object.entries(headers).map(([name, value]) => `--header=${name}: ${value}`),

@@ -28,7 +28,7 @@ const KEYS: [(&[&str], &str); 9] = [
         "set `KEY` in a `[[process]]`",
     ),
     (
-        &["allow-service", "ignore-service"],
+        &["allow-service", "trust-service"],
         "set `KEYs` in a `[[process]]`",
     ),
     (&["request", "header"], "add a `[[process.request]]`"),

@@ -101,10 +101,10 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let ping = format!("bash -c 'exec 7<>/dev/tcp/{path}; echo \"*1\" >&7; read <&7' && {worker}");
     let with = |option: &str| run(directory.path(), &["--count=1", option, &address], &ping);
     let unscheduled = format!("does not schedule: {address}");
-    let expected = [&*unscheduled, "--ignore-service"];
+    let expected = [&*unscheduled, "--trust-service"];
     assert_reports(&with("--allow-service"), 3, &expected);
     let ignored = format!("{address} not explored");
-    assert_reports(&with("--ignore-service"), 0, &[" holds ", &ignored]);
+    assert_reports(&with("--trust-service"), 0, &[" holds ", &ignored]);
 
     let socket = directory.path().join("cache.sock");
     let _listener = UnixListener::bind(&socket).unwrap();
@@ -119,7 +119,7 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
         3,
         &["does not schedule: cache.sock"],
     );
-    assert_reports(&with("--ignore-service"), 0, &[" holds "]);
+    assert_reports(&with("--trust-service"), 0, &[" holds "]);
     let denied = run(directory.path(), &["--count=1"], &command);
     assert_reports(&denied, 3, &["denied access to cache.sock"]);
 }

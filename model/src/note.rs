@@ -50,7 +50,7 @@ pub enum Setting {
     /// Recommends allowing a service by its address.
     AllowService,
     /// Recommends declaring that a service does not affect the result.
-    IgnoreService,
+    TrustService,
     /// Gives an example of a property that the user could state for workers that never exit.
     WorkerProperty,
     /// Recommends a statement that adds a job for workers that never exit.
@@ -71,7 +71,7 @@ impl Setting {
             Setting::SleepBound => "`bounds.sleeps`",
             Setting::ClockBound => "`bounds.clock`",
             Setting::AllowService => "add its address to `allow_services`",
-            Setting::IgnoreService => "add its address to `ignore_services`",
+            Setting::TrustService => "add its address to `trust_services`",
             Setting::Enqueue => "set `enqueue = \"INSERT INTO job (id) VALUES ({n})\"`",
             Setting::WorkerProperty => {
                 "add a `[[never]]` table with `sql = \"SELECT id FROM job WHERE runs > 1\"`"

@@ -79,7 +79,7 @@ pub struct Scope {
     pub seeds: Option<u32>,
     /// The addresses of the services that the user has declared irrelevant to the result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ignored_services: Vec<String>,
+    pub trusted_services: Vec<String>,
     /// Whether outcomes were compared with those of serial runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_outcomes: bool,
@@ -253,8 +253,8 @@ impl Scope {
             0 => "atomic statements".to_owned(),
             _ => "no preemptions between table locks".to_owned(),
         });
-        if !self.ignored_services.is_empty() {
-            clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
+        if !self.trusted_services.is_empty() {
+            clauses.push(format!("{} not explored", self.trusted_services.join(", ")));
         }
         clauses.push("threads of programs not explored".to_owned());
         clauses.push("default plans only".to_owned());
@@ -332,8 +332,8 @@ impl Scope {
         if let Some(count) = self.seeds {
             clauses.push(counted(count, "seed", "seeds") + each);
         }
-        if !self.ignored_services.is_empty() {
-            clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
+        if !self.trusted_services.is_empty() {
+            clauses.push(format!("{} not explored", self.trusted_services.join(", ")));
         }
         if bounds.rounds > 0 && self.uses(BoundKind::Rounds) {
             clauses.push(counted(bounds.rounds, "round", "rounds") + each);

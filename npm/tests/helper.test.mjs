@@ -100,7 +100,7 @@ test("the command accepts every option, and an invalid setup is an error", async
   const options = {
     ...claim,
     ...{ setupCommand: "true", rows: ["NOT SQL"], count: 3, mayFail: true, allowNetwork: true },
-    ...{ allowServices: ["localhost:1"], ignoreServices: "localhost:2", atEnd: "SELECT 1", ignore: "job.runs" },
+    ...{ allowServices: ["localhost:1"], trustServices: "localhost:2", atEnd: "SELECT 1", ignore: "job.runs" },
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },

@@ -22,7 +22,7 @@ pub struct Settings {
     /// The tables and columns that may differ from a serial run.
     pub ignore: Vec<String>,
     /// The patterns of the routes that are not raced.
-    pub ignored_routes: Vec<String>,
+    pub excluded_routes: Vec<String>,
     /// The baseline of all commands: the one that is named, or else [`Baseline::FILE`] if it exists.
     pub baseline: Option<PathBuf>,
     /// The findings that fail any command.
@@ -40,12 +40,12 @@ pub struct Settings {
 #[serde(expecting = "a table")]
 struct Keys {
     ignore: Vec<String>,
-    ignore_routes: Vec<String>,
+    exclude: Vec<String>,
     baseline: Option<Spanned<String>>,
     fail_on: Option<Spanned<String>>,
     max_time: Option<Spanned<String>>,
     allow_services: Vec<Spanned<String>>,
-    ignore_services: Vec<Spanned<String>>,
+    trust_services: Vec<Spanned<String>>,
 }
 
 /// A `rowlock.toml`, which can also be a scenario.
@@ -159,10 +159,10 @@ impl Settings {
             max_time: max_time.transpose()?,
             services: Services {
                 allowed: addresses(&keys.allow_services)?,
-                ignored: addresses(&keys.ignore_services)?,
+                trusted: addresses(&keys.trust_services)?,
             },
             ignore: keys.ignore,
-            ignored_routes: keys.ignore_routes,
+            excluded_routes: keys.exclude,
         })
     }
 }

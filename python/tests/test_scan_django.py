@@ -119,7 +119,7 @@ def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres
 
 def test_the_database_of_the_tests_cannot_be_allowed(scan, postgres):  # noqa: F811
     host = postgres.query["host"]
-    options = [f"--rowlock-ignore-service={host}/.s.PGSQL.5432"]
+    options = [f"--rowlock-trust-service={host}/.s.PGSQL.5432"]
     result, objects = scan("test_buy", *options, POSTGRES_HOST=host)
     assert result.returncode == pytest.ExitCode.USAGE_ERROR
     assert ".s.PGSQL.5432 is a PostgreSQL server" in result.stderr

@@ -223,11 +223,11 @@ impl Explorer {
 
     /// Like [`allow_services`](Self::allow_services), for services that do not affect the result, such
     /// as a collector of metrics.
-    pub fn ignore_services(
+    pub fn trust_services(
         self,
         addresses: impl IntoIterator<Item = impl Into<String>>,
     ) -> Explorer {
-        self.add_services("ignore_services", addresses)
+        self.add_services("trust_services", addresses)
     }
 
     /// Selects the [live mode](crate#workers-that-never-exit), which checks workers that never exit

@@ -129,7 +129,7 @@ pub(crate) struct Args {
     /// result, such as a collector of logs. Its calls are not checked. Give HOST:PORT or a URL
     /// (repeatable)
     #[arg(long, value_name = "ADDRESS")]
-    ignore_service: Vec<String>,
+    trust_service: Vec<String>,
     /// Let the program connect to any network address. By default, it can reach only its database
     /// and the services that you name
     #[arg(long)]
@@ -259,7 +259,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         supervision,
         services: Services {
             allowed: addresses("--allow-service", &args.allow_service)?,
-            ignored: addresses("--ignore-service", &args.ignore_service)?,
+            trusted: addresses("--trust-service", &args.trust_service)?,
         },
         requests: requests(args)?,
         single_server: args.single_server,

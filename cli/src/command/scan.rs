@@ -80,7 +80,7 @@ pub(crate) struct Args {
     /// result, such as a collector of logs. Its calls are not checked. Give HOST:PORT or a URL
     /// (repeatable)
     #[arg(long, value_name = "ADDRESS")]
-    ignore_service: Vec<String>,
+    trust_service: Vec<String>,
     #[command(flatten)]
     sandbox: args::SandboxOption,
     #[command(flatten)]
@@ -120,7 +120,7 @@ struct Search {
     /// Exclude the routes that match this pattern from the scan, such as '/admin/*' or 'POST
     /// /newsletter' (repeatable)
     #[arg(long, value_name = "PATTERN")]
-    ignore_route: Vec<String>,
+    exclude: Vec<String>,
     /// Table or column to leave out when a result is compared with that of sending the requests one
     /// after another, such as a log (repeatable)
     #[arg(long, value_name = "TABLE[.COLUMN]")]
@@ -265,14 +265,14 @@ fn options(args: &Args, settings: Settings, policy: Policy) -> Result<ScanOption
         .allowed
         .extend(addresses("--allow-service", &args.allow_service)?);
     services
-        .ignored
-        .extend(addresses("--ignore-service", &args.ignore_service)?);
+        .trusted
+        .extend(addresses("--trust-service", &args.trust_service)?);
     Ok(ScanOptions {
         database,
         is_simulated: database.is_some() && check.real.is_none(),
         check,
         ignore: [settings.ignore, search.ignore.clone()].concat(),
-        ignored_routes: [settings.ignored_routes, search.ignore_route.clone()].concat(),
+        excluded_routes: [settings.excluded_routes, search.exclude.clone()].concat(),
         only: search.only.clone(),
         services,
         since: search.since.clone(),

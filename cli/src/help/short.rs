@@ -30,7 +30,7 @@ const SCAN: &[Entry] = &[
         "Port to which the tests send requests, if it is fixed",
     ),
     ("only", "Scan only these routes, such as 'POST /orders/*'"),
-    ("ignore_route", "Do not scan these routes"),
+    ("exclude", "Do not scan these routes"),
     (
         "ignore",
         "Table or column to leave out when results are compared",

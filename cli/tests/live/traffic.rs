@@ -175,7 +175,7 @@ fn refuses_any_database() -> TestResult {
         ("sim:postgres", "--allow-service", "is a PostgreSQL server"),
         (
             "sim:mysql",
-            "--ignore-service",
+            "--trust-service",
             "is a MySQL or MariaDB server",
         ),
     ] {

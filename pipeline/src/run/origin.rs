@@ -28,7 +28,7 @@ fn flag_phrase(setting: Setting) -> &'static str {
             setting.file_phrase()
         }
         Setting::AllowService => "add `--allow-service ADDRESS`",
-        Setting::IgnoreService => "add `--ignore-service ADDRESS`",
+        Setting::TrustService => "add `--trust-service ADDRESS`",
         Setting::Enqueue => "add `--enqueue 'INSERT INTO job (id) VALUES ({n})'`",
         Setting::WorkerProperty => {
             "add `--never 'SELECT id FROM job WHERE runs > 1'` or `--at-most-once 'job * handled'`"
@@ -48,7 +48,7 @@ fn method_phrase(setting: Setting) -> &'static str {
             setting.file_phrase()
         }
         Setting::AllowService => "add `.allow_services([ADDRESS])` after the client",
-        Setting::IgnoreService => "add `.ignore_services([ADDRESS])` after the client",
+        Setting::TrustService => "add `.trust_services([ADDRESS])` after the client",
         Setting::Enqueue => "add `.enqueue(\"INSERT INTO job (id) VALUES ({n})\")`",
         Setting::WorkerProperty => {
             "add `.never(NAME, \"SELECT id FROM job WHERE runs > 1\")` or \

@@ -80,9 +80,9 @@ pub struct ScanOptions {
     pub ignore: Vec<String>,
     /// The requests that are not raced. A pattern is a route or a path, optionally after a method
     /// and a space, in which `*` stands for any characters.
-    pub ignored_routes: Vec<String>,
+    pub excluded_routes: Vec<String>,
     /// If this is not empty, only the requests that match one of these patterns are raced. The
-    /// patterns have the same form as those in `ignored_routes`.
+    /// patterns have the same form as those in `excluded_routes`.
     pub only: Vec<String>,
     /// The services that the application may connect to.
     pub services: Services,

@@ -119,7 +119,7 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
 /// Returns whether the user has excluded a request from all races, by ignoring its route or by
 /// selecting only other routes.
 pub(super) fn is_left_out(request: &Captured, options: &ScanOptions) -> bool {
-    is_named(&options.ignored_routes, request)
+    is_named(&options.excluded_routes, request)
         || !(options.only.is_empty() || is_named(&options.only, request))
 }
 
@@ -722,7 +722,7 @@ pub(super) mod tests {
     #[test]
     fn a_pattern_may_omit_the_method() {
         let options = ScanOptions {
-            ignored_routes: vec!["/admin/*".to_owned(), "DELETE *".to_owned()],
+            excluded_routes: vec!["/admin/*".to_owned(), "DELETE *".to_owned()],
             ..ScanOptions::default()
         };
         let requests = [

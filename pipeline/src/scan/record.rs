@@ -288,7 +288,7 @@ fn run(
     let server = program(&command, http.server_port(), &services)
         .listening_at(http.server_port())
         .with_virtual_timers();
-    services.ignored.push(http.service());
+    services.trusted.push(http.service());
     let url = format!("http://{}", http.service());
     let argv = Vec::from_iter(traffic.command.iter().map(|w| w.replace("{url}", &url)));
     let client = program(&argv, http.port(), &services).with_variable("BASE_URL", &url);
@@ -328,8 +328,8 @@ fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
     for address in &options.services.allowed {
         add("allow-service", address);
     }
-    for address in &options.services.ignored {
-        add("ignore-service", address);
+    for address in &options.services.trusted {
+        add("trust-service", address);
     }
     if options.is_thorough {
         line += " --thorough";

@@ -69,7 +69,7 @@ impl Protection {
         self.check()
     }
 
-    /// Fails if an allowed or ignored service has turned out to be a database server.
+    /// Fails if an allowed or trusted service has turned out to be a database server.
     pub(super) fn check(&self) -> Result<(), Failure> {
         match self.0.refusal() {
             Some(refusal) => Err(Failure::Usage(refusal.to_string())),
@@ -87,7 +87,7 @@ pub(super) type Sources = Vec<(Race, Vec<NoteId>)>;
 /// [`Planner::repeating`]).
 ///
 /// # Errors
-/// Fails if `recorder` does, if an allowed or ignored service is a database server, or if no race
+/// Fails if `recorder` does, if an allowed or trusted service is a database server, or if no race
 /// can run.
 pub(super) fn run(
     options: &ScanOptions,

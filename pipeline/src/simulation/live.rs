@@ -231,7 +231,7 @@ impl<'a> Runner<'a> {
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         super::complete_scope(&mut found, case);
-        found.scope.ignored_services = case.ignored_services();
+        found.scope.trusted_services = case.trusted_services();
         if let Some(debugging) = &options.debugging {
             debugging.keep(case, &found, |name, step| {
                 let (_, runs) = workers.iter().find(|(spec, _)| spec.name == name)?;

@@ -210,7 +210,7 @@ fn search(
     let mut attempt = check_on(scenario, case, options, db, &actors, on_progress);
     if let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome {
         exploration.scope.deployment = case.deployment();
-        exploration.scope.ignored_services = case.ignored_services();
+        exploration.scope.trusted_services = case.trusted_services();
         let stops_when_idle = seeds.stops_when_idle();
         exploration.scope.stops_when_idle = stops_when_idle;
         let complete = |violation: &mut Violation| {

@@ -151,10 +151,11 @@ fn has_violation(attempt: &Attempt) -> bool {
     matches!(&attempt.outcome, CaseOutcome::Done(found, _) if found.verdict.violation().is_some())
 }
 
-/// Returns the threads for the series of a case. Series that reach other servers would affect each
-/// other through them, so they take turns.
+/// Returns the threads on which the series (batches of random episodes) of a case may run. If the
+/// programs may use the network or an trusted service, concurrent series could affect each other
+/// through it, so they get a single thread.
 fn threads(case: &Case, options: &ExploreOptions) -> Threads {
-    if case.setup_allows_network() || !case.setup_services().ignored.is_empty() {
+    if case.setup_allows_network() || !case.setup_services().trusted.is_empty() {
         Threads::new(1)
     } else {
         options.threads.clone()

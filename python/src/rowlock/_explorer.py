@@ -82,7 +82,7 @@ class Explorer:
         name: str | None = None,
         may_fail: bool = False,
         allow_services: Iterable[str] = (),
-        ignore_services: Iterable[str] = (),
+        trust_services: Iterable[str] = (),
         allow_network: bool = False,
     ) -> Explorer:
         """Adds `count` identical processes.
@@ -95,12 +95,12 @@ class Explorer:
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
                 HTTP calls to a loopback address are interleaved like SQL statements.
-            ignore_services: Further services that it may use, and that do not affect the result.
+            trust_services: Further services that it may use, and that do not affect the result.
             allow_network: Whether it may connect to addresses other than Rowlock's, including your
                 own databases. This also applies to the setup command.
         """
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
-        keys |= _network.keys(allow_services, ignore_services, allow_network)
+        keys |= _network.keys(allow_services, trust_services, allow_network)
         return self._add_process(program, name, keys)
 
     def server(
@@ -110,7 +110,7 @@ class Explorer:
         count: int = 1,
         single_server: bool = False,
         allow_services: Iterable[str] = (),
-        ignore_services: Iterable[str] = (),
+        trust_services: Iterable[str] = (),
         allow_network: bool = False,
         name: str = "server",
         may_fail: bool = False,
@@ -127,7 +127,7 @@ class Explorer:
                 separate instance of the server.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain HTTP
                 calls to a loopback address are interleaved like SQL statements.
-            ignore_services: Further services that it may use, and that do not affect the result.
+            trust_services: Further services that it may use, and that do not affect the result.
             allow_network: Whether it may connect to addresses other than Rowlock's, including your
                 own databases. This also applies to the setup command.
             name: The name of the server in reports.
@@ -138,7 +138,7 @@ class Explorer:
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
         keys["single_server"] = single_server
         tables = [request._table() for request in requests]
-        keys |= _network.keys(allow_services, ignore_services, allow_network)
+        keys |= _network.keys(allow_services, trust_services, allow_network)
         return self._add_process(program, name, {**keys, "request": tables})
 
     def enqueue(self, sql: str) -> Explorer:

@@ -130,10 +130,10 @@ def _descriptors(has_type: Callable[[int], bool]) -> list[int]:
     ]
 
 
-def keys(allowed: Iterable[str], ignored: Iterable[str], allows_all: bool) -> dict[str, object]:
+def keys(allowed: Iterable[str], trusted: Iterable[str], allows_all: bool) -> dict[str, object]:
     """Returns the entries for a scenario's ``[[process]]`` that say which services it may use."""
     table: dict[str, object] = {"allow_network": allows_all}
-    for key, addresses in [("allow_services", allowed), ("ignore_services", ignored)]:
+    for key, addresses in [("allow_services", allowed), ("trust_services", trusted)]:
         if values := [addresses] if isinstance(addresses, str) else list(addresses):
             table[key] = values
     return table

@@ -26,7 +26,7 @@ _OPTIONS = (
     _Option("since", "REF", "report only the races that are new since this Git reference"),
     _Option("on", "DATABASE", "the database on which the requests race", True),
     _Option("ignore", "TABLE[.COLUMN]", "do not compare this table or column", True),
-    _Option("ignore-route", "PATTERN", "do not race the routes that match"),
+    _Option("exclude", "PATTERN", "do not race the routes that match"),
     _Option("only", "PATTERN", "race only the routes that match"),
     _Option("baseline", "FILE", "the accepted findings, which do not fail"),
     _Option("fail-on", "LEVEL", "the findings that fail: violated or error", True),
@@ -39,7 +39,7 @@ _OPTIONS = (
     _Option("format", "FORMAT", "the format of the report"),
     _Option("output", "FILE", "write the report in that format to this file"),
     _Option("allow-service", "ADDRESS", "let the requests connect to this service", True),
-    _Option("ignore-service", "ADDRESS", "let the requests use this service unchecked", True),
+    _Option("trust-service", "ADDRESS", "let the requests use this service unchecked", True),
     _Option("no-sandbox", None, "run SQL as the superuser of the temporary server", True),
     _Option("verbose", None, "print every finding in full, and list the skipped requests"),
 )

@@ -529,7 +529,7 @@ impl ProgramDriver {
         if let Some(address) = services.next() {
             histories.doubt_with(format!(
                 "{} used a service that Rowlock does not schedule: {address}; if it cannot affect \
-                 the result, name it in `--ignore-service` or `ignore_services`",
+                 the result, name it in `--trust-service` or `trust_services`",
                 self.label
             ));
         }

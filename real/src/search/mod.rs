@@ -463,7 +463,7 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
         crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
         deployment: case.deployment(),
         has_programs: case.has_programs(),
-        ignored_services: case.ignored_services(),
+        trusted_services: case.trusted_services(),
         compares_outcomes: case.guarantees.contains(&Guarantee::NoRace),
         ..Scope::default()
     }

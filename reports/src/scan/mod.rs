@@ -76,11 +76,11 @@ pub struct ScanReport {
     /// because an earlier one has the same route and similar statements.
     pub alike: usize,
     /// The routes, such as `POST /orders`, for which every request got an error status or no
-    /// response. `GET`, `HEAD` and `OPTIONS` requests and ignored routes are not listed.
+    /// response. `GET`, `HEAD` and `OPTIONS` requests and excluded routes are not listed.
     pub failed_routes: Vec<String>,
     /// Whether the scan has run only one part of the races, because of `--shard`.
     pub is_shard: bool,
-    /// The races, in the order of the tests. Those of other shards and of ignored routes are left
+    /// The races, in the order of the tests. Those of other shards and of excluded routes are left
     /// out.
     pub races: Vec<RaceReport>,
     /// The cost of the recording and of all races, even those that have no report.

@@ -106,7 +106,7 @@ impl Reason {
                     .to_owned()
             }
             Reason::Obstacle { remedy: None, .. } | Reason::Failed(_) | Reason::Other(_) => {
-                format!("none is known; to leave the route out, use --{prefix}ignore-route")
+                format!("none is known; to leave the route out, use --{prefix}exclude")
             }
         }
     }

@@ -106,7 +106,7 @@ pub(super) fn external(table: &mut Table<'_>, reader: &mut Reader) -> Option<Ext
     if may_fail.is_some() && launch.is_none() {
         reader.problem(may_fail_span, "`may_fail` requires a `command`");
     }
-    for key in ["allow_network", "allow_services", "ignore_services"] {
+    for key in ["allow_network", "allow_services", "trust_services"] {
         if table.has(key) && launch.is_none() {
             reader.problem(table.key_span(key), format!("`{key}` requires a `command`"));
         }

@@ -245,7 +245,7 @@ struct Process {
     allow_services: Option<Vec<String>>,
     /// With `command`: the services that the program may call freely, because you trust that they
     /// do not affect the result, each as `HOST:PORT` or a URL. Their calls are not checked.
-    ignore_services: Option<Vec<String>>,
+    trust_services: Option<Vec<String>>,
     /// Makes the program an HTTP server, and lists the concurrent requests to send to it. It must
     /// listen on the port in the variable `PORT`, which also replaces `{port}` in `command`.
     request: Option<Vec<HttpRequest>>,

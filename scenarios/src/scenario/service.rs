@@ -85,13 +85,13 @@ pub struct Services {
     /// of them makes a check without a violation inconclusive.
     pub allowed: Vec<ServiceAddress>,
     /// Those that the user has declared irrelevant to the result.
-    pub ignored: Vec<ServiceAddress>,
+    pub trusted: Vec<ServiceAddress>,
 }
 
 impl Services {
-    /// Parses the keys `allow_services` and `ignore_services` of a process.
+    /// Parses the keys `allow_services` and `trust_services` of a process.
     pub(super) fn read(table: &mut Table<'_>, reader: &mut Reader) -> Services {
-        let [allowed, ignored] = ["allow_services", "ignore_services"].map(|key| {
+        let [allowed, trusted] = ["allow_services", "trust_services"].map(|key| {
             let mut addresses = Vec::new();
             for text in table.texts(reader, key).unwrap_or_default() {
                 match text.text.parse::<ServiceAddress>() {
@@ -101,7 +101,7 @@ impl Services {
             }
             addresses
         });
-        Services { allowed, ignored }
+        Services { allowed, trusted }
     }
 }
 
@@ -119,17 +119,17 @@ impl Case {
     pub fn setup_services(&self) -> Services {
         let all = self
             .services()
-            .flat_map(|services| services.allowed.iter().chain(&services.ignored));
+            .flat_map(|services| services.allowed.iter().chain(&services.trusted));
         Services {
             allowed: Vec::new(),
-            ignored: all.cloned().collect(),
+            trusted: all.cloned().collect(),
         }
     }
 
     /// Returns the distinct addresses of the services that were declared irrelevant, in order.
-    pub fn ignored_services(&self) -> Vec<String> {
-        let ignored = self.services().flat_map(|services| &services.ignored);
-        let mut addresses: Vec<String> = ignored.map(ToString::to_string).collect();
+    pub fn trusted_services(&self) -> Vec<String> {
+        let trusted = self.services().flat_map(|services| &services.trusted);
+        let mut addresses: Vec<String> = trusted.map(ToString::to_string).collect();
         addresses.sort();
         addresses.dedup();
         addresses

@@ -722,7 +722,7 @@ impl Explorer {
             delays: None,
             has_timeouts: false,
             seeds: None,
-            ignored_services: Vec::new(),
+            trusted_services: Vec::new(),
             compares_outcomes: self.guarantees.contains(&Guarantee::NoRace),
             random_runs: None,
             live: None,

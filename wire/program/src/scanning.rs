@@ -36,9 +36,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the service {service} is {kind}. A scan repeats each request many times, so it could change the \
-     rows there. Remove it from the allowed and the ignored services, and let the application use the \
+     rows there. Remove it from the allowed and the trusted services, and let the application use the \
      database that Rowlock provides: the ORM's connection with pytest, or DATABASE_URL with --server. \
-     Leave out routes that need a second database with --ignore-route (--rowlock-ignore-route with \
+     Leave out routes that need a second database with --exclude (--rowlock-exclude with \
      pytest)"
 )]
 pub struct DatabaseService {
@@ -117,7 +117,7 @@ impl Scanning {
     }
 
     fn service_names(&self) -> impl Iterator<Item = &ServiceAddress> {
-        self.services.allowed.iter().chain(&self.services.ignored)
+        self.services.allowed.iter().chain(&self.services.trusted)
     }
 
     /// Contacts each of `services`, and records an error that ends the scan if one speaks the
@@ -160,7 +160,7 @@ impl Scanning {
         }
     }
 
-    /// Registers the address of one of the user's own databases. If an allowed or ignored service
+    /// Registers the address of one of the user's own databases. If an allowed or trusted service
     /// has that address, under any name, the scan ends with an error, even if the database is not
     /// running.
     pub fn add_database(&self, address: ServiceAddress) {
@@ -222,13 +222,13 @@ impl Scanning {
         match (is_database, is_pytest) {
             (true, true) => {
                 "that looks like a database, whose rows a race would change. Use the connection of \
-                 the ORM, or leave the route out with `--rowlock-ignore-route`"
+                 the ORM, or leave the route out with `--rowlock-exclude`"
             }
             (true, false) => {
                 "that looks like a database, whose rows a race would change. For MySQL, pass \
                  `--on mysql`. For another port of localhost, start the scan with that address in \
                  DATABASE_URL, and Rowlock redirects it to its temporary server. Otherwise use the \
-                 DATABASE_URL that Rowlock sets, or leave the route out with `--ignore-route`"
+                 DATABASE_URL that Rowlock sets, or leave the route out with `--exclude`"
             }
             (false, true) => {
                 "if that address is a database, use the ORM's connection instead, which Rowlock \
@@ -293,7 +293,7 @@ mod tests {
     fn scan_with(address: ServiceAddress) -> (Scanning, Vec<Arc<Service>>) {
         let services = Services {
             allowed: Vec::new(),
-            ignored: vec![address],
+            trusted: vec![address],
         };
         let resolved = Service::resolve(&services);
         let scanning = Scanning {

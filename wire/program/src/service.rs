@@ -33,13 +33,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Service {
     pub(crate) name: ServiceAddress,
     addresses: Vec<SocketAddr>,
-    pub(crate) is_ignored: bool,
+    pub(crate) is_trusted: bool,
 }
 
 impl Service {
-    /// Resolves the names of services. The ignored ones come first, and take precedence.
+    /// Resolves the names of services. The trusted ones come first, and take precedence.
     pub(crate) fn resolve(services: &Services) -> Vec<Arc<Service>> {
-        let resolve = |name: &ServiceAddress, is_ignored| {
+        let resolve = |name: &ServiceAddress, is_trusted| {
             let addresses = match name {
                 ServiceAddress::Host { host, port, .. } => (&**host, *port).to_socket_addrs().ok(),
                 ServiceAddress::Path(_) => None,
@@ -47,12 +47,12 @@ impl Service {
             Arc::new(Service {
                 name: name.clone(),
                 addresses: addresses.into_iter().flatten().collect(),
-                is_ignored,
+                is_trusted,
             })
         };
-        let ignored = services.ignored.iter().map(|name| resolve(name, true));
+        let trusted = services.trusted.iter().map(|name| resolve(name, true));
         let allowed = services.allowed.iter().map(|name| resolve(name, false));
-        ignored.chain(allowed).collect()
+        trusted.chain(allowed).collect()
     }
 
     /// Returns whether a program may have to ask a name server for its address.
@@ -64,7 +64,7 @@ impl Service {
     fn is_relayed(&self) -> bool {
         let is_local = |to: &SocketAddr| to.ip().is_loopback() || to.ip().is_unspecified();
         matches!(self.name, ServiceAddress::Host { may_be_http, .. } if may_be_http)
-            && !self.is_ignored
+            && !self.is_trusted
             && self.addresses.iter().all(is_local)
     }
 
@@ -84,7 +84,7 @@ impl Service {
         let route = |address, redirect| Route {
             address,
             redirect,
-            is_ignored: self.is_ignored,
+            is_trusted: self.is_trusted,
         };
         if let ServiceAddress::Path(path) = &self.name {
             return vec![route(Address::Path(path.clone()), None)];

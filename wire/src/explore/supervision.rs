@@ -72,7 +72,7 @@ impl Denials {
             Cutoff::new(&reason).notes([
                 Note::hint(scheduled).setting(Setting::AllowService, ""),
                 Note::hint("if the service cannot affect the result, ")
-                    .setting(Setting::IgnoreService, ""),
+                    .setting(Setting::TrustService, ""),
             ]),
         )
     }
@@ -117,7 +117,7 @@ fn advise(start: &str, denial: &Denial) -> Note {
             Setting::AllowService,
             ", or if it cannot affect the result, ",
         )
-        .setting(Setting::IgnoreService, "")
+        .setting(Setting::TrustService, "")
     }
 }
 

@@ -140,9 +140,9 @@ pub struct Route {
     pub address: Address,
     /// The IPv4 address to which the program's TCP connections to `address` are redirected, if any.
     pub redirect: Option<SocketAddr>,
-    /// Whether the user has asked to ignore this service. Connections to it are then allowed, but
+    /// Whether the user trusts this service not to matter. Connections to it are then allowed, but
     /// are not listed in [`Usage::services`].
-    pub is_ignored: bool,
+    pub is_trusted: bool,
 }
 
 /// The address of a socket.

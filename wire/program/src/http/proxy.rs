@@ -241,7 +241,7 @@ fn name_of(address: SocketAddr) -> ServiceAddress {
 fn service_at(address: SocketAddr) -> Arc<Service> {
     let services = Services {
         allowed: vec![name_of(address)],
-        ignored: Vec::new(),
+        trusted: Vec::new(),
     };
     Service::resolve(&services).remove(0)
 }

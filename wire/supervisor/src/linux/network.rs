@@ -282,7 +282,7 @@ impl State {
             .iter()
             .find(|route| route.address == Address::Ip(to));
         let external = Access::External {
-            is_service: is_connection && !route.is_some_and(|route| route.is_ignored),
+            is_service: is_connection && !route.is_some_and(|route| route.is_trusted),
         };
         if let Some(target) = route.and_then(|route| route.redirect)
             && call.number == libc::SYS_connect
@@ -341,7 +341,7 @@ impl State {
             Access::Internal
         } else if let Some(route) = route {
             Access::External {
-                is_service: !route.is_ignored,
+                is_service: !route.is_trusted,
             }
         } else if listeners::is_system_socket(call.tid, address) {
             return Access::System;
