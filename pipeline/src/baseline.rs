@@ -33,7 +33,7 @@ impl Baseline {
     /// The name of the file in the working directory that is used unless another one is named.
     pub const FILE: &str = "rowlock-baseline.txt";
 
-    /// Reads a file. One that does not exist is empty.
+    /// Reads a baseline file. A file that does not exist is treated as an empty baseline.
     ///
     /// # Errors
     /// Fails if the file cannot be read, is of another version, or has a line that is not an entry.
@@ -92,9 +92,11 @@ impl Baseline {
         self.entries.into_iter().map(|(entry, _)| entry).collect()
     }
 
-    /// Adds to a file those of `found` that it does not accept yet, and returns their number. Nothing is
-    /// removed, because no command is known to have covered all that the file is for. Each entry can come
-    /// with a comment for its line.
+    /// Adds to the baseline file at `path` those entries of `found` that it does not accept yet,
+    /// and returns their number. Each entry can come with a comment for its line.
+    ///
+    /// No entry is ever removed. The file may serve other commands and tests too, so an entry that
+    /// matched nothing in this run can still be needed.
     ///
     /// # Errors
     /// Fails as [`read`](Self::read) does, without changing the file, and if it cannot be written.
@@ -136,11 +138,13 @@ impl Baseline {
     }
 }
 
-/// Checks the first line that is not a comment. The error is a message and its advice.
+/// Checks the version line, which is the first line that is not a comment. The error consists of a
+/// message and a help text.
 fn check_version(line: &str) -> Result<(), (String, String)> {
     match line.strip_prefix(SIGNATURE).map(str::trim) {
         Some(VERSION) => Ok(()),
-        // Its lines would have to accept every race with the same routes and subjects.
+        // Version 1 entries have no blamed statements. They cannot be converted, because each would
+        // then accept every race with the same routes and subjects.
         Some("1") => Err((
             "this baseline is of version 1, whose lines cannot tell two races apart".to_owned(),
             format!(
@@ -163,7 +167,8 @@ fn check_version(line: &str) -> Result<(), (String, String)> {
     }
 }
 
-/// The error is a message and its advice.
+/// Parses a line of a baseline, without its comment. The error consists of a message and a help
+/// text.
 fn parse_entry(line: &str) -> Result<Entry, (String, String)> {
     line.parse().map_err(|error| {
         (

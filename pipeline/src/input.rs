@@ -130,14 +130,16 @@ fn read_standard_input() -> Result<Source, Box<Diagnostic>> {
     Ok(Source::new("<scenario>", &*source.text))
 }
 
-/// Reads a scenario or a schedule. Any other file gets one error instead of one per line.
+/// Reads a scenario or a schedule file. If the file is evidently something else, such as SQL or a
+/// program, returns a single error that says so, instead of a syntax error for each of its lines.
 fn read_input(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let source = read_source(file);
     let extension = file.extension().and_then(|e| e.to_str());
     let is_input = match &source {
         _ if matches!(extension, Some("toml" | "spec" | "schedule")) => true,
         Ok(source) => is_schedule(source) || resembles_scenario(&source.text),
-        // A compiled program can be read, but not as text.
+        // A file that is readable but is not UTF-8 text, such as a compiled program, is not an
+        // input file. Any other read error is reported as it is.
         Err(_) => !file.is_file() || files::read_named(file).is_err(),
     };
     let message = match extension {
@@ -201,7 +203,8 @@ pub fn on_versions(
 pub enum InputFile {
     /// A scenario, which may contain pinned schedules.
     Scenario(Box<Scenario>),
-    /// A schedule file with its path, and the version that it records or else the default one.
+    /// A schedule file: its path, its contents, and the server version that it records or else the
+    /// default version.
     Schedule(String, Box<ScheduleFile>, ServerVersion),
 }
 

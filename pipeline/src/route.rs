@@ -33,11 +33,15 @@ fn path_of(target: &str) -> &str {
     target.split('?').next().unwrap_or_default()
 }
 
-/// Returns the whole route of a match.
+/// Returns the full route of a request that the application's router has matched, including the
+/// prefix at which the router is mounted.
 ///
-/// A [plain pattern](plain_pattern) stands for the last segments of the path. In the other segments, parameters
-/// are recognized by their values, or else guessed. The segments that a wildcard has matched are guessed too,
-/// because a route such as `/api/*` usually leads to another router with many handlers.
+/// If the router's pattern is [plain](plain_pattern), it replaces the last segments of the path.
+/// Each remaining segment becomes a parameter if it equals the value of a reported parameter, or if
+/// it looks like an ID.
+///
+/// A wildcard parameter is not used in this way. A route such as `/api/*` usually leads to another
+/// router with many handlers, which must not all get the same route.
 fn of_match(matched: &RouteMatch) -> String {
     let mut segments = Vec::from_iter(path_of(&matched.target).split_terminator('/').skip(1));
     let mut parameters = Vec::from_iter(&matched.mount_parameters);
@@ -64,7 +68,8 @@ fn of_match(matched: &RouteMatch) -> String {
         );
     }
     let mut whole = plain.filter(|plain| plain != "/").unwrap_or_default();
-    // A parameter usually follows a fixed segment, which may have the same text, as in `/users/users`.
+    // Match from the end, because a parameter usually follows a fixed segment, and the two can have
+    // the same text, as in `/users/users`.
     for segment in segments.into_iter().rev() {
         let text = percent_decode_str(segment).decode_utf8_lossy();
         whole = match parameters.iter().rposition(|(_, value)| *value == text) {
@@ -89,8 +94,8 @@ fn plain_pattern(pattern: &str) -> Option<String> {
     PLAIN.is_match(&converted).then(|| converted.into_owned())
 }
 
-/// Returns what a baseline knows a case by: the routes of its requests, and the groups of its other
-/// processes.
+/// Returns the names that identify a case in a baseline: the method and route of each of its HTTP
+/// requests, and the group name of each process that has no request.
 pub(crate) fn of_case(case: &Case) -> Vec<String> {
     let endpoint = |request: &Request| {
         let path = path_of(&request.path);

@@ -29,7 +29,8 @@ pub fn xml(document: &str) -> String {
     github::disarm(&sanitize::markup(document, &redact::known()))
 }
 
-/// Formats a workflow command for GitHub Actions. The other functions cannot produce one.
+/// Sanitizes an annotation and formats it as a workflow command for GitHub Actions. This is the
+/// only way to emit one, because the other functions of this module neutralize such commands.
 pub fn annotation(annotation: &Annotation) -> String {
     annotation.sanitized(&redact::known()).to_string()
 }

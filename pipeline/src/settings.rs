@@ -23,13 +23,14 @@ pub struct Settings {
     pub ignore: Vec<String>,
     /// The patterns of the routes that are not raced.
     pub excluded_routes: Vec<String>,
-    /// The baseline of all commands: the one that is named, or else [`Baseline::FILE`] if it exists.
+    /// The baseline file that all commands use: the one that the settings name, or else
+    /// [`Baseline::FILE`] if it exists.
     pub baseline: Option<PathBuf>,
     /// The findings that fail any command.
     pub fail_on: Option<FailOn>,
-    /// The findings that fail a scan, if that differs.
+    /// The findings that fail a scan, if the `scan` table overrides `fail_on`.
     pub scan_fail_on: Option<FailOn>,
-    /// The time budget.
+    /// The time limit of a scan.
     pub max_time: Option<Duration>,
     /// The services that the application may use.
     pub services: Services,
@@ -48,7 +49,8 @@ struct Keys {
     trust_services: Vec<Spanned<String>>,
 }
 
-/// A `rowlock.toml`, which can also be a scenario.
+/// The settings in a `rowlock.toml`. Unknown keys are allowed at the top level, because the same
+/// file can also be a scenario.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Own {

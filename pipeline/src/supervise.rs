@@ -1,7 +1,8 @@
 //! Runs work on the simulator so that it ends at a limit or on an interrupt, and so that a panic
 //! affects nothing else.
 //!
-//! This crate installs no signal handler. A program calls [`interrupt()`] from its own.
+//! This crate installs no signal handler. The application must call [`interrupt()`] from its own
+//! handler.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -44,7 +45,8 @@ struct CtrlC;
 
 impl Watcher for CtrlC {
     fn poll(&self, additional_bytes: usize) -> Option<String> {
-        // The tests need a panic in the middle of a statement. Release builds have no such switch.
+        // The tests need to inject a panic in the middle of a statement. Release builds ignore the
+        // variable.
         let is_injected = cfg!(debug_assertions)
             && additional_bytes >= 1 << 20
             && std::env::var_os("ROWLOCK_TEST_PANIC").is_some();

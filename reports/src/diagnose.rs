@@ -48,7 +48,8 @@ impl Diagnostic {
         }
     }
 
-    /// Returns the end of the line that names the file, such as `:3:1` and a newline.
+    /// Returns the line and column of the span as they end the rendered `--> file:3:1` line: `:3:1`
+    /// followed by a newline. Returns `None` if there is no span.
     fn location(&self) -> Option<String> {
         let position = Source::new("", &*self.source).position(self.span.as_ref()?.start);
         Some(format!(":{position}\n"))
@@ -58,7 +59,8 @@ impl Diagnostic {
     /// its text.
     fn masked(&self) -> Diagnostic {
         let mut span = self.clamp(self.span.as_ref().unwrap_or(&(0..0)));
-        // The name of a password can be on the line before it.
+        // The key that identifies a value as a password can be on the preceding line, so that line
+        // is examined too.
         let start = self.source[..span.start]
             .rmatch_indices('\n')
             .nth(1)

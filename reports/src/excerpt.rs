@@ -37,21 +37,25 @@ use crate::terminal::RenderOptions;
 
 /// The columns that are set aside for a line number and the bar after it.
 const GUTTER_WIDTH: usize = 7;
-/// The number of characters that are underlined. A stack tells the line of a call, but not its columns.
+/// The number of characters that are underlined at the start of a source line. A call stack gives
+/// the line of a call but not its columns, so the call itself cannot be underlined.
 const MARK_CHARS: usize = 3;
 /// The width to which a value that a query has read is cut.
 const VALUE_WIDTH: usize = 24;
-/// A width at which `annotate-snippets` cuts nothing. It would cut the start of a line, and could split a secret.
+/// The terminal width that is passed to `annotate-snippets`. It is so large that the library never
+/// shortens a line. The library would remove the start of a long line, and could cut a secret in
+/// two, which would then not be masked.
 const UNLIMITED_WIDTH: usize = 10_000;
 
-/// A race with the words that describe it.
+/// A race to be rendered like a compiler error: a title, the source lines involved, and notes.
 pub(crate) struct Excerpt<'a> {
     /// The first word of the title, such as `error`.
     pub(crate) level: &'static str,
     pub(crate) site: &'a Site,
     /// The rest of the title, after the rule.
     pub(crate) message: String,
-    /// The run whose checks and acts are shown, if it has been kept.
+    /// The run whose blamed statements are quoted, such as a stale read and the write that relied
+    /// on it. If it is `None`, only the title and the notes are rendered.
     pub(crate) violation: Option<&'a Violation>,
     /// The remarks below the source, each of which follows a `=`.
     pub(crate) notes: Vec<String>,
@@ -75,7 +79,8 @@ impl Excerpt<'_> {
             labels.sort_by_key(|label| !self.is_reported(label));
         }
         functions.sort_by_key(|labels| !self.is_reported(&labels[0]));
-        // The origin has a group of its own, because that of a snippet cannot name a function.
+        // The `--> file:line, in function` line is a group of its own, because the line that
+        // `annotate-snippets` generates for a snippet cannot include the function's name.
         let group = || Group::with_level(Level::ERROR);
         for labels in &functions {
             let frame = labels[0].frame;
@@ -109,7 +114,10 @@ impl Excerpt<'_> {
         Group::with_title(level.secondary_title(lines.join("\n")).id(rule))
     }
 
-    /// Returns a label for each statement whose source can be quoted, and a note with the SQL of each other one.
+    /// Returns a label for each blamed statement whose source line can be quoted, and the notes to
+    /// print below the source. A statement without a source line gets a note with its SQL instead
+    /// of a label. A note also names the installed package that sent a labeled statement, if one
+    /// did.
     fn labels<'a>(&self, blames: &'a [BlameView]) -> (Vec<Label<'a>>, Vec<String>) {
         let mut labels = Vec::new();
         let mut notes = Vec::new();
@@ -156,12 +164,14 @@ impl Excerpt<'_> {
         let first = numbers().min().unwrap_or(1);
         let mut source = String::new();
         let mut annotations = Vec::new();
-        // A line such as `db.query(` says nothing without the next one.
+        // If a labeled line ends with an opening parenthesis, as in `db.query(`, the next line is
+        // shown too, because it has the arguments.
         let is_open = |number: &u32| known.get(number).is_some_and(|text| text.ends_with('('));
         let continuations = Vec::from_iter(numbers().filter(is_open).map(|number| number + 1));
         let last = numbers().chain(continuations.iter().copied()).max();
         for number in first..=last.unwrap_or(first) {
-            // A line that no frame has is far from every label, so it will be folded.
+            // A line whose text is in no frame's excerpt is left empty. It is far from every label,
+            // so the renderer replaces it with `...`.
             let line = known
                 .get(&number)
                 .map_or(String::new(), |text| truncate(text, room));
@@ -216,7 +226,8 @@ fn result(violation: &Violation, view: &StatementView) -> String {
     };
     let rows = pluralize(done.affected.max(done.rows.len() as u64), "row");
     match (view.verb, &done.rows[..]) {
-        // The one row of a count or of `EXISTS` does not mean that a row was found.
+        // A count or an `EXISTS` query always returns one row, so "finds 1 row" would be
+        // misleading. A single value is shown instead.
         (Verb::Select, [row]) if row.len() == 1 => {
             format!("reads {}", short_value(&row[0].to_string()))
         }
@@ -228,12 +239,15 @@ fn result(violation: &Violation, view: &StatementView) -> String {
     }
 }
 
-/// Fits a value into a label. It is masked first, because a secret is not recognized once it has been changed.
+/// Shortens a value for a label, and replaces its control characters with spaces. Secrets are
+/// masked first, because they could not be recognized after these changes.
 fn short_value(value: &str) -> String {
     truncate(&mask(value).replace(char::is_control, " "), VALUE_WIDTH)
 }
 
-/// Says what the other request does between a check and its act, if that is known.
+/// Describes what the other request does between the two blamed statements, as in
+/// `request-2 then updates shop_product`. These are usually a read (the check) and the write that
+/// relies on it (the act). Returns `None` if that is unknown.
 fn meanwhile(blame: &BlameView) -> Option<String> {
     let Some(other) = &blame.interference else {
         return blame.onlooker.as_ref().map(ToString::to_string);

@@ -1,4 +1,4 @@
-//! The words for a finding, which all formats share.
+//! Describes findings in words, for all output formats.
 
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::schedule::final_outcome;
@@ -11,7 +11,8 @@ use crate::policy::Entry;
 /// Returns the words that introduce a finding, such as `Done twice`.
 pub(crate) fn headline(finding: &Finding) -> &'static str {
     let has = |subject| finding.subjects.contains(&subject);
-    // A process has no page and no answer.
+    // The default headlines speak of an error page and of an HTTP response. A process that is not
+    // an HTTP server has neither, so it needs other words.
     match finding.kind {
         FindingKind::Error if !has(Subject::Status) => "Unhandled error; the data is right",
         FindingKind::Answer if has(Subject::Output) => "Check this: the output differs",
@@ -29,12 +30,15 @@ pub(crate) fn verdict(kind: FindingKind) -> &'static str {
     }
 }
 
-/// Returns whether a finding is for review. A property that the user has stated has none.
+/// Returns whether a finding has the verdict `review`, which means that it may be harmless.
+/// `finding` is `None` for the violation of a property that the user has defined, which is never
+/// for review.
 pub(crate) fn is_for_review(finding: Option<&Finding>) -> bool {
     finding.is_some_and(|finding| !finding.kind.is_violation())
 }
 
-/// Returns what a run with this finding is said to have.
+/// Returns the noun for what is wrong in a run: `difference` if the finding may be harmless and is
+/// only for review, and otherwise `violation`.
 pub(crate) fn noun(finding: Option<&Finding>) -> &'static str {
     if is_for_review(finding) {
         "difference"
@@ -51,8 +55,9 @@ pub(crate) fn sentence(violation: &Violation) -> String {
     }
 }
 
-/// Names one thing that has gone wrong, in the checked table if possible, such as `shop_order has 1 row too
-/// many` or `duplicate key in shop_customer`.
+/// Returns a short description of one thing that went wrong, such as
+/// `shop_order has 1 row too many` or `duplicate key in shop_customer`. If there are several
+/// symptoms, it prefers one in the table that the stale read queried.
 pub(crate) fn message(violation: &Violation) -> String {
     let Some(finding) = &violation.finding else {
         return format!("violates `{}`", violation.property);
@@ -89,7 +94,9 @@ pub(crate) fn message(violation: &Violation) -> String {
     }
 }
 
-/// Names the database error of an act, with its table. Without one, the application itself has raised the error.
+/// Names the database error with which a blamed write failed, and its table, as in
+/// `duplicate key in shop_customer`. If no such write failed, the application itself raised the
+/// error, and the result is `unhandled error`.
 fn failure(violation: &Violation) -> String {
     for act in violation.blame.iter().map(|pair| &pair.act) {
         if let Some(Outcome::Failed(error)) = final_outcome(&violation.schedule.events, act.event) {
@@ -118,7 +125,7 @@ pub(crate) fn error_name(error: &DbError) -> String {
 pub(crate) struct FindingKeys {
     kind: &'static str,
     subjects: Vec<String>,
-    /// The line of a baseline that accepts it.
+    /// The line that would accept this finding in a baseline file.
     key: String,
 }
 

@@ -65,14 +65,14 @@ pub struct OutcomeText {
     pub text: String,
     /// The category, which determines the style.
     pub tone: Tone,
-    /// What explanations and timelines need to know besides the category.
+    /// Further facts about the outcome, which explanations and timelines use.
     pub detail: OutcomeDetail,
 }
 
 /// The facts about an outcome that its [`Tone`] does not distinguish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutcomeDetail {
-    /// There are none.
+    /// There is nothing to add to the outcome's category.
     None,
     /// The step was the victim of a deadlock.
     Deadlock,

@@ -63,14 +63,15 @@ struct CaseObject<'a> {
     /// The findings that the baseline accepts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     accepted: Vec<OtherObject<'a>>,
-    /// The verdict apart from the findings, if the search has gone on after them.
+    /// The verdict that the search would have without its findings. It is present only if the
+    /// search continued after finding them.
     #[serde(skip_serializing_if = "Option::is_none")]
     remainder: Option<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     notes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     events: Option<usize>,
-    /// The place of the check of the counterexample.
+    /// The source line at which the counterexample is reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<FrameObject<'a>>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -160,7 +161,8 @@ pub(crate) struct ExplanationKeys<'a> {
     serial_answers: &'a [String],
 }
 
-/// A check and its act.
+/// A pair of blamed statements, typically a read whose result went stale (`check`) and the write
+/// that relied on it (`act`).
 #[derive(Serialize)]
 struct BlameObject {
     kind: BlameKind,
@@ -299,11 +301,13 @@ struct CountsObject {
     interleavings: Option<String>,
 }
 
-/// What the episodes of the live mode have exercised.
+/// The statistics of a check of workers that never exit: how many random episodes ran, and how many
+/// jobs and faults they included.
 #[derive(Serialize)]
 struct LiveObject {
     seed: u64,
-    /// The series with the violation, or the only one that ran.
+    /// The number of the series (a batch of episodes) in which the violation occurred, or of the
+    /// only series that was run.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<u32>,
     episodes: u64,
@@ -521,7 +525,8 @@ fn step<'a>(
 }
 
 /// Converts a SQL value to JSON. Null, booleans and integers use JSON's types; other values become
-/// the text that `psql` would print. So does an integer that is a secret, because only strings are masked.
+/// the text that `psql` would print. An integer that is a known secret also becomes a string,
+/// because secrets are masked only inside JSON strings.
 pub fn value(value: &Value) -> serde_json::Value {
     match value {
         Value::Int(i) if !redact::known().find(&i.to_string()).is_empty() => i.to_string().into(),

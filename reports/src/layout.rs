@@ -1,6 +1,7 @@
 //! Helpers for terminal display widths and for formatting numbers and durations.
 //!
-//! The functions that cut text mask its secrets first, since a part of one is not recognizable.
+//! The functions that truncate or wrap text mask its secrets first, because a secret could not be
+//! recognized after it has been cut.
 
 use rowlock_model::redact::mask;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};

@@ -10,7 +10,7 @@
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`policy`]: which findings are accepted, and which fail a command.
-//! * [`blame`]: the check and the act of a violation.
+//! * [`blame`]: the statements that cause a violation, such as a stale read and the write after it.
 //! * [`site`]: the rule of a race, and the line at which it is reported.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`fixes`]: the changes that remove a violation.

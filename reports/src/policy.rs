@@ -18,13 +18,14 @@ use crate::status::Status;
 pub enum FailOn {
     /// Only violations.
     Violated,
-    /// Also those for review.
+    /// Violations, and also findings for review, which may be harmless.
     #[default]
     Error,
 }
 
 impl FailOn {
-    /// Returns whether a finding that no baseline accepts fails the command.
+    /// Returns whether `finding` makes the command fail, provided that the baseline does not accept
+    /// it.
     pub fn fails(self, finding: &Finding) -> bool {
         match self {
             FailOn::Violated => finding.kind.is_violation(),
@@ -32,8 +33,8 @@ impl FailOn {
         }
     }
 
-    /// Returns the status that a finding gives the command. Without a finding, it is that of a property
-    /// that the user has stated, which always fails.
+    /// Returns the status that a finding gives the command. `finding` is `None` for the violation
+    /// of a property that the user has defined, which always fails.
     pub fn status(self, finding: Option<&Finding>) -> Status {
         match finding {
             Some(finding) if !self.fails(finding) => Status::Pass,
@@ -63,23 +64,28 @@ impl FromStr for FailOn {
     }
 }
 
-/// A line of a baseline.
+/// A line of a baseline, the file that lists the findings which a project has accepted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
-    /// The form for a finding of a scan that has a source line. It does not apply to `run` and `check`.
+    /// Identifies a scan's finding by the source line at which it is reported. `rowlock run` and
+    /// `rowlock check` do not use this form.
     Line(LineEntry),
-    /// The form for any other finding.
+    /// Identifies a finding by what went wrong, by its routes or processes, and by its blamed
+    /// statements. This form is used by `rowlock run` and `rowlock check`, and for a scan's finding
+    /// that has no source line.
     Race(RaceEntry),
 }
 
 impl Entry {
-    /// Returns the entry that accepts a finding among these routes or groups of processes.
+    /// Returns the baseline entry that accepts `finding` with the blamed statements in `blame`.
+    /// `routes` names what was raced: the HTTP routes, or the names of the process groups.
     pub fn of_race(finding: &Finding, blame: &[Blame], routes: &[String]) -> Entry {
         Entry::Race(RaceEntry::new(finding, blame, routes))
     }
 
-    /// Returns the entry that accepts the races at a site, unless that has no source line. `tables` are
-    /// those that the line is known to use.
+    /// Returns the baseline entry that accepts all races with the rule and the source line of
+    /// `site`, or `None` if the site has no source line. `tables` are the tables that the line is
+    /// known to use.
     pub fn of_line<'a>(site: &Site, tables: impl IntoIterator<Item = &'a str>) -> Option<Entry> {
         let word = |table: &str| Subject::Table(table.into()).to_string();
         Some(Entry::Line(LineEntry {
@@ -89,7 +95,8 @@ impl Entry {
         }))
     }
 
-    /// Returns whether it accepts the finding for which `other` was created.
+    /// Returns whether this entry, which is listed in a baseline, accepts the finding for which the
+    /// entry `other` was created.
     pub fn accepts(&self, other: &Entry) -> bool {
         match (self, other) {
             (Entry::Line(listed), Entry::Line(found)) => listed.accepts(found),
@@ -157,8 +164,9 @@ fn parse_list(text: &str) -> Result<BTreeSet<String>, String> {
     }
 }
 
-/// An entry that accepts one rule at one source line, such as `check-then-update shop_product order@91bc02`.
-/// It has no route, kind or column, because other tests would change those.
+/// A baseline entry that accepts one kind of race at one source line, such as
+/// `check-then-update shop_product order@91bc02`. It deliberately has no route, outcome or column,
+/// because those depend on which tests reach the line.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineEntry {
     rule: Rule,
@@ -168,8 +176,11 @@ pub struct LineEntry {
 }
 
 impl LineEntry {
-    /// The tables only tell equal lines apart, such as `form.save()` in two methods named `post`. One
-    /// common table is therefore enough, and a line stays accepted when it comes to serve another model.
+    /// Returns whether this listed entry accepts the finding for which `other` was created.
+    ///
+    /// The tables serve only to distinguish lines with the same signature, such as `form.save()` in
+    /// two methods that are both named `post`. One table in common is therefore enough, and a line
+    /// stays accepted if it is later used for an additional model.
     fn accepts(&self, other: &LineEntry) -> bool {
         self.rule == other.rule
             && self.signature == other.signature
@@ -177,21 +188,26 @@ impl LineEntry {
     }
 }
 
-/// An entry that accepts one race with one outcome, such as `differs outbox.attempts app | poll@3fa2c1 > send@91bc02`.
+/// A baseline entry that accepts one race with one outcome, such as `differs outbox.attempts app |
+/// poll@3fa2c1 > send@91bc02`. Its parts are the kind of finding, what differs, the routes or
+/// processes, and the blamed statements.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RaceEntry {
     kind: FindingKind,
-    /// As they are displayed.
+    /// What differs, such as a table or `table.column`, in the form in which the baseline lists it.
     subjects: BTreeSet<String>,
-    /// Each is a method with a route, the group of a process, or `*`. There is at least one.
+    /// What was raced. Each element is an HTTP method with a route, the name of a process group, or
+    /// `*` for anything. There is at least one.
     routes: BTreeSet<String>,
-    /// The signatures of each check and its act. There are none for a finding without a known check, and
-    /// it is `None` for a `*`, which stands for any.
+    /// The signatures of each pair of blamed statements: the stale read and the write that relied
+    /// on it. The set is empty for a finding whose statements are unknown. `None` is written as
+    /// `*`, and accepts any statements.
     pairs: Option<BTreeSet<(String, String)>>,
 }
 
 impl RaceEntry {
-    /// Returns the entry that accepts a finding among these routes or groups of processes.
+    /// Returns the entry that accepts `finding` with the blamed statements in `blame`. `routes`
+    /// names what was raced: the HTTP routes, or the names of the process groups.
     fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> RaceEntry {
         let pair = |blame: &Blame| (blame.check.signature.clone(), blame.act.signature.clone());
         RaceEntry {
@@ -202,8 +218,9 @@ impl RaceEntry {
         }
     }
 
-    /// Returns whether it accepts the finding for which `other` was created: the kinds are equal, it lists
-    /// all the subjects, and the routes, the checks and the acts are the same ones.
+    /// Returns whether this listed entry accepts the finding for which `other` was created. The
+    /// kinds must be equal, this entry must list all the subjects of `other`, and both must have
+    /// the same routes and the same blamed statements, unless this entry has a `*` for them.
     fn accepts(&self, other: &RaceEntry) -> bool {
         self.kind == other.kind
             && self.subjects.is_superset(&other.subjects)
@@ -211,8 +228,9 @@ impl RaceEntry {
             && (self.pairs.is_none() || self.pairs == other.pairs)
     }
 
-    /// A race between two routes is not the race of one of them with itself, so none may be left over
-    /// on either side.
+    /// Returns whether the entry's routes match `routes` in both directions: each of `routes` is
+    /// listed, and each listed route occurs. A race between routes A and B is different from a race
+    /// of A with itself, so an entry for one must not accept the other.
     fn has_routes(&self, routes: &BTreeSet<String>) -> bool {
         let is_listed = |route: &String| self.routes.iter().any(|pattern| is_route(pattern, route));
         let occurs = |pattern: &String| routes.iter().any(|route| is_route(pattern, route));
@@ -220,15 +238,17 @@ impl RaceEntry {
     }
 }
 
-/// Encodes the characters that end a route in a line.
+/// Normalizes the whitespace in a route, and percent-encodes `#`, `,` and `|`, which are delimiters
+/// in a baseline line.
 fn escape(route: &str) -> String {
     let words = Vec::from_iter(route.split_whitespace());
     let route = words.join(" ").replace('#', "%23");
     route.replace(',', "%2C").replace('|', "%7C")
 }
 
-/// Returns whether the route of an entry stands for `route`. Only a scan is told where the parameters
-/// are, so either one may have a value where the other has a placeholder.
+/// Returns whether `listed`, a route in a baseline entry, matches `route`. Either one may have a
+/// value where the other has a placeholder, as in `/orders/7` and `/orders/{id}`. That is necessary
+/// because only a scan learns the parameters from the application's router.
 fn is_route(listed: &str, route: &str) -> bool {
     let ours = listed.split('/');
     let theirs = route.split('/');
@@ -241,7 +261,8 @@ fn is_route(listed: &str, route: &str) -> bool {
 fn fits(pattern: &str, segment: &str) -> bool {
     let (Some((start, _)), Some((_, end))) = (pattern.split_once('{'), pattern.rsplit_once('}'))
     else {
-        // An entry that comes from a report has a mask in place of a secret.
+        // If the entry was copied from a report, a secret in its path has been replaced with `***`,
+        // which matches any segment.
         return pattern == segment || pattern.starts_with("***");
     };
     let value = segment
@@ -309,7 +330,8 @@ fn parse_pairs(text: &str) -> Result<Option<BTreeSet<(String, String)>>, String>
         .map(Some)
 }
 
-/// What a project has decided about its findings. By default, none is accepted and all fail.
+/// A project's policy on findings: which of them its baseline accepts, and which of the others fail
+/// a command. By default, none is accepted and all fail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     /// The entries of the baseline.
@@ -326,12 +348,15 @@ impl Policy {
         self.accepts_all || self.entries.iter().any(|entry| entry.accepts(found))
     }
 
-    /// Returns whether the baseline accepts the rule of a site at its source line.
+    /// Returns whether the baseline accepts the kind of race in `site` at the source line of
+    /// `site`. Returns false if the site has no source line.
     pub fn accepts_line(&self, site: &Site) -> bool {
         Entry::of_line(site, site.table.as_deref()).is_some_and(|entry| self.accepts(&entry))
     }
 
-    /// Returns whether a search among these routes must go on after a violation, which may be accepted.
+    /// Returns whether the baseline might accept a violation in a race of these routes or process
+    /// groups. If so, the search must continue after a violation, because an accepted one could
+    /// hide another that is not accepted.
     pub fn may_accept_violation(&self, routes: &[String]) -> bool {
         let routes = routes.iter().map(|route| escape(route)).collect();
         let applies = |entry: &Entry| match entry {
@@ -341,8 +366,9 @@ impl Policy {
         self.accepts_all || self.entries.iter().any(applies)
     }
 
-    /// Removes the accepted findings from the result of a search, and returns them. A property that the
-    /// user has stated is never accepted.
+    /// Removes the accepted findings from the result of a search, and returns them. Only findings
+    /// of the built-in checks can be accepted, never the violation of a property that the user has
+    /// defined.
     pub fn take_accepted(
         &self,
         exploration: &mut Exploration,

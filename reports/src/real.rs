@@ -23,15 +23,18 @@ pub struct ConfirmationReport {
     pub has_programs: bool,
     /// Whether the result of every step was compared with the simulator's.
     pub compares_steps: bool,
-    /// Whether the run is for review. A server can agree with it, but cannot confirm that it is wrong.
+    /// Whether the counterexample is only for review, and so may be harmless. A server can then
+    /// give the same result, but the report does not call that "confirmed", which would imply a
+    /// bug.
     pub is_for_review: bool,
     /// The result.
     pub confirmation: Confirmation,
     /// The statements whose results were left out of the comparison, because they use no table,
     /// sequence or lock.
     pub ignored: Vec<Arc<str>>,
-    /// Why no server can show the violation, according to the scenario. It makes a confirmation
-    /// that the server is unable to give an expected result, and has no effect on any other.
+    /// The scenario file's explanation of why no real server can show this violation, if it has
+    /// one. If the server is indeed unable to show it, that counts as the expected result instead
+    /// of an inconclusive one. Any other result is unaffected.
     pub unconfirmable: Option<Arc<str>>,
 }
 
@@ -48,8 +51,10 @@ struct ConfirmationObject<'a> {
 }
 
 impl ConfirmationReport {
-    /// Returns the scenario's reason for a missing answer, if the server is unable to give one. A run
-    /// that has failed, has been cut short or has seen a difference is never excused.
+    /// Returns the scenario file's explanation of why the violation cannot be confirmed, if the
+    /// server was indeed unable to observe the violation or to force its order. Returns `None` if
+    /// the rerun failed, was cut short or disagreed with the simulator, because the explanation
+    /// does not cover those results.
     fn expected_gap(&self) -> Option<&str> {
         let has_no_answer = matches!(
             self.confirmation,
@@ -144,7 +149,8 @@ impl ConfirmationReport {
         )
     }
 
-    /// Like [`message`](Self::message), but also says what confirming a schedule means.
+    /// Like [`message`](Self::message), but if a violation was confirmed step by step, adds that
+    /// the real database returned the same result at every step.
     pub(crate) fn text(&self) -> String {
         let message = self.message();
         match self.confirmation {

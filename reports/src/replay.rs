@@ -24,7 +24,9 @@ pub struct ReplayReport {
     pub schedule: String,
     /// The replay. If there were several tries, this is the last one.
     pub replay: Replay,
-    /// Whether the schedule is for review. A server can agree with it, but cannot confirm that it is wrong.
+    /// Whether the schedule shows a finding that is only for review, and so may be harmless. A
+    /// matching replay is then reported as "same result" instead of "confirmed", which would imply
+    /// a bug.
     pub is_for_review: bool,
     /// The number of tries. A replay is repeated when the server produces another permitted
     /// outcome.

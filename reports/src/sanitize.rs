@@ -76,8 +76,13 @@ pub fn markup(document: &str, secrets: &Secrets) -> String {
     }
 }
 
-/// Masks the secrets in encoded text. If its argument starts with an escape, `decode` returns the
-/// length of the escape and the character that it stands for. Escapes that stand for none are kept.
+/// Masks the secrets in text that contains escapes, such as ANSI color sequences or HTML entities.
+/// The secrets are searched for in the decoded text, so an escape in the middle of one does not
+/// hide it.
+///
+/// If the argument of `decode` starts with an escape, `decode` returns the escape's length in bytes
+/// and the character that it represents. Escapes that represent no character, such as colors, are
+/// always kept.
 fn mask_encoded(
     text: &str,
     secrets: &Secrets,

@@ -44,8 +44,9 @@ pub fn shorten(sql: &str, limit: usize) -> String {
     text
 }
 
-/// Like [`shorten`], but gives up the joins of a query and its later clauses before its condition, which
-/// identifies the rows that it reads. `sql` must be on one line.
+/// Like [`shorten`], but keeps the `WHERE` condition of a query if possible, because that
+/// identifies the rows that it reads. The joins and the later clauses, such as `ORDER BY`, are
+/// elided first. `sql` must be on one line.
 pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
     let short = shorten(sql, limit);
     let sql = &mask(sql);
@@ -60,7 +61,8 @@ pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
     };
     let is_outer = |token: &&Token| token.depth == 0;
     if clause.depth > 0 {
-        // A test of existence or a count has its condition in a subquery.
+        // The condition is in a subquery, as in `SELECT EXISTS (...)` or
+        // `SELECT count(*) FROM (...)`.
         let open = tokens[..at].iter().rfind(is_outer);
         let Some((open, close)) = open.zip(tokens[at..].iter().find(is_outer)) else {
             return short;
@@ -84,8 +86,8 @@ pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
     truncate(&format!("{head} {condition}{rest}"), limit)
 }
 
-/// Elides the assignments of an `UPDATE` on one line, except those to `columns`. Returns `None` if it
-/// has none of them.
+/// Replaces the assignments in the `SET` clause of an `UPDATE` with `…`, except those to `columns`.
+/// `sql` must be on one line. Returns `None` if the statement assigns to none of `columns`.
 pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
     let outer = Vec::from_iter(tokens(sql).into_iter().filter(|t| t.depth == 0));
     let text = |token: &Token| &sql[token.start..token.end];
@@ -112,8 +114,10 @@ pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
     (parts != ["…"]).then(|| format!("{head}{}{tail}", parts.join(", ")))
 }
 
-/// Returns whether [`shorten`] keeps all of a statement on one line, except perhaps the columns that
-/// it returns. A call or a calculation among those can be the point of the statement.
+/// Returns whether a statement that is on one line loses nothing important when [`shorten`] fits it
+/// into `limit` columns. That is so if it fits already, or if it fits once a plain list of returned
+/// columns is elided. A list with a function call or arithmetic is not plain, because that may be
+/// the purpose of the statement.
 pub(crate) fn is_legible(sql: &str, limit: usize) -> bool {
     let short = without_clause(sql, &["SELECT", "RETURNING"]);
     let operations = |text: &str| text.matches(['(', '+', '-', '*', '/']).count();
@@ -133,8 +137,9 @@ pub(crate) fn keywords(sql: &str) -> Vec<String> {
     words.map(str::to_ascii_uppercase).collect()
 }
 
-/// Returns whether a statement has names in double quotes. On MySQL, those enclose strings by default
-/// (MySQL manual, "String Literals"), but a string cannot be a table or a part of a qualified name.
+/// Returns whether a statement uses double quotes for names. On MySQL, double quotes enclose
+/// strings by default (MySQL manual, "String Literals"). The function therefore looks for one in a
+/// position where a string is impossible: as a table, or before the dot of a qualified name.
 fn quotes_names_doubly(sql: &str, tokens: &[Token]) -> bool {
     let is_quoted = |token: Token| sql[token.start..].starts_with('"');
     tokens.windows(2).any(|pair| {
@@ -165,8 +170,9 @@ fn has_several_tables(sql: &str, tokens: &[Token]) -> bool {
     tables > 1
 }
 
-/// Removes what an ORM adds to the names in a statement that is on one line: their quotes, and the
-/// tables before the columns unless it has several.
+/// Removes the quotes that an ORM puts around names. If the statement uses only one table, also
+/// removes the quoted table name before each column, so that `"job"."state"` becomes `state`. `sql`
+/// must be on one line.
 pub(crate) fn without_qualifiers(sql: &str) -> String {
     let sql = &mask(sql);
     let tokens = tokens(sql);

@@ -19,7 +19,8 @@ pub enum Status {
     Known,
     /// There is no result, for example because the search reached a limit.
     Inconclusive,
-    /// A run differs from the serial ones, and only the author knows whether that matters.
+    /// A run has a different outcome than running the processes one after another. That may be
+    /// harmless, which only the program's author can decide.
     Review,
     /// The result contradicts the expectation.
     Fail,

@@ -86,9 +86,10 @@ pub struct CaseResult {
     pub exploration: Option<Exploration>,
     /// The findings that the baseline accepts, which are no longer part of the exploration.
     pub accepted: Vec<Violation>,
-    /// The routes or the groups of processes by which a baseline knows the case.
+    /// The names that identify the case in a baseline: its HTTP routes, and the names of its other
+    /// process groups.
     pub routes: Vec<String>,
-    /// Which of the other findings fail.
+    /// Which of the findings that the baseline does not accept fail the command.
     pub fail_on: FailOn,
     /// A one-line explanation of why there is no exploration.
     pub reason: Option<String>,
@@ -117,7 +118,8 @@ impl CaseResult {
         }
     }
 
-    /// Returns the line of a baseline that accepts one of its violations, if any can.
+    /// Returns the baseline entry that would accept `violation`. Returns `None` for the violation
+    /// of a property that the user has defined, which cannot be accepted.
     pub fn entry(&self, violation: &Violation) -> Option<Entry> {
         Some(Entry::of_race(
             violation.finding.as_ref()?,
@@ -126,7 +128,8 @@ impl CaseResult {
         ))
     }
 
-    /// Returns a sentence for each finding besides the verdict, and for what the search has left open.
+    /// Returns a line for each finding other than the one in the verdict. If the search continued
+    /// after its findings, but did not show that all other runs are correct, a last line says why.
     pub fn further_findings(&self) -> Vec<String> {
         let Some(exploration) = &self.exploration else {
             return Vec::new();
@@ -134,7 +137,8 @@ impl CaseResult {
         let others = exploration.others.iter();
         let mut lines =
             Vec::from_iter(others.map(|other| format!("also found: {}", finding::sentence(other))));
-        // The first violation usually ends a search, which needs no remark.
+        // A search usually stops at its first violation. It is then incomplete as a matter of
+        // course, which is not worth a remark.
         let has_gone_on = match exploration.verdict {
             Verdict::Review(_) => true,
             Verdict::Violated(_) => exploration.remainder != Remainder::Unknown,
@@ -160,7 +164,8 @@ impl CaseResult {
 /// The result of comparing the simulator with a real server, for a case that holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrossCheck {
-    /// The serial runs had the same results on both.
+    /// The runs in which the processes run one after another had the same results on the simulator
+    /// and on the real server.
     Agrees {
         /// The server's name and version.
         server: String,
@@ -171,7 +176,8 @@ pub enum CrossCheck {
     Skipped(String),
 }
 
-/// Displays the clause of a scope.
+/// Formats the result as a clause for the `scope:` line of a report, such as
+/// `cross-checked on PostgreSQL 18.1`.
 impl std::fmt::Display for CrossCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -260,7 +266,8 @@ pub fn violation(
     framed(title, target, violation, &body, replay, options)
 }
 
-/// Like [`violation`] in the short form, for a test. `rest` names the file that shows every step.
+/// Like [`violation`], but shortens the counterexample for the failure message of a test. `rest`
+/// names the file in which the user can see every step.
 pub fn test_failure(
     title: &str,
     target: &str,

@@ -1,4 +1,6 @@
-//! Reports for a schedule whose order could not be forced, so that its processes ran freely.
+//! Reports for a schedule whose order of statements could not be forced on a real server. Its
+//! processes were instead run several times without any control of their order, in the hope that
+//! the result recurs.
 
 use anstyle::Style;
 use rowlock_scenarios::replay::free::{Evidence, Reproduction};
@@ -9,7 +11,8 @@ use crate::layout::pluralize;
 use crate::status::{Status, continuation};
 use crate::terminal::{Case, Columns, RenderOptions};
 
-/// The result of running the processes of one schedule freely.
+/// The result of running the processes of one schedule several times without controlling their
+/// order, because the real server could not be made to follow the schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnforcedReport {
     /// The case that the schedule belongs to.
@@ -20,7 +23,7 @@ pub struct UnforcedReport {
     pub server: String,
     /// The reason that the order could not be forced.
     pub reason: String,
-    /// The result of the free rounds.
+    /// How many rounds were run, and how many of them reproduced the schedule's result.
     pub reproduction: Reproduction,
 }
 
@@ -66,7 +69,8 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
         + &continuation(&remarks, Style::new(), options)
 }
 
-/// Renders the part of a command's final line that counts these schedules. Empty if there are none.
+/// Renders the counts of schedules that ran in an uncontrolled order, for the summary line of a
+/// command, as in `, 2 reproduced, 1 not reproduced`. Counts of zero are omitted.
 pub fn summary(reproduced: u64, not_reproduced: u64) -> String {
     let counts = [
         (reproduced, "reproduced"),

@@ -1,7 +1,9 @@
-//! The interface between a check and whatever executes its statements.
+//! The interface between a check and its *backend*, which is the simulator or the real server that
+//! executes the statements.
 //!
-//! A backend reports what has happened, as an [`Exploration`]. The code above this module does not ask
-//! which backend it has, except to choose one, to fall back on another, or to describe the evidence for a result.
+//! A backend reports the result of a search as an [`Exploration`]. The callers treat both backends
+//! alike. They distinguish them only to choose one, to fall back from the simulator to a server,
+//! and to say in a report where a result comes from.
 
 mod server;
 mod simulator;
@@ -26,22 +28,27 @@ use crate::run::suite::SelectedCase;
 use crate::run::{Attempt, Case, CheckOptions, Failure, Observer};
 use crate::{ErrorClass, Exploration, Limits, Violation};
 
-/// Searches one case.
+/// Searches one case, on the simulator or on a real server.
 pub(crate) trait Backend {
-    /// Returns its name in a report, such as `PostgreSQL 18.1` or `simulated PostgreSQL 18`.
+    /// Returns the backend's name for reports, such as `PostgreSQL 18.1` or
+    /// `simulated PostgreSQL 18`.
     fn name(&self) -> String;
 
-    /// Runs the serial orders and then the concurrent ones, and explains the violations.
+    /// Runs the processes one after another to learn the correct outcomes, then searches their
+    /// concurrent orders, and explains the violations that it finds.
     ///
     /// # Errors
-    /// Fails only if the backend itself cannot be used. A problem of the case is an outcome.
+    /// Fails only if the backend itself cannot be used. A problem with the case, such as invalid
+    /// SQL, is returned as the outcome of the [`Attempt`].
     fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure>;
 
-    /// Returns the reason to give for a case that has been skipped because of a problem in its outcome.
+    /// Returns the reason that a scan reports for skipping a race, given the `problem` with which
+    /// the last search ended.
     fn reason(&self, problem: &Diagnostic) -> Reason;
 
-    /// Returns whether a real server agrees with a violation of the last search, which has `spent` this
-    /// time. Returns `None` if that is not wanted.
+    /// Reruns a violation of the last search on a real server, and returns whether the server
+    /// agrees. `spent` is how much of the time limit the search has used. Returns `None` if the
+    /// options do not ask for a confirmation, or if this backend is itself a real server.
     ///
     /// # Errors
     /// Fails if the server cannot be used.
@@ -52,7 +59,8 @@ pub(crate) trait Backend {
         servers: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure>;
 
-    /// Checks that the backend can still be used. If it cannot, that explains why a search or a trial failed.
+    /// Checks that the backend can still be used. Callers use this after a failed search, to
+    /// distinguish a stopped database server from a problem with the case or with a fix.
     ///
     /// # Errors
     /// Fails if its database server has stopped.
@@ -60,35 +68,44 @@ pub(crate) trait Backend {
         Ok(())
     }
 
-    /// Prepares to try fixes for the verdict of `found`, which the last search has returned.
+    /// Prepares to try fixes for the violation in `found`, which must be the result of the last
+    /// search.
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_>;
 }
 
-/// Runs a case with one change after another, within one budget.
+/// Runs a case with one candidate fix after another. Each such run is a *trial*, and all trials
+/// share one budget of runs and time.
 pub(crate) trait Trials {
     /// Returns the case as it was searched.
     fn case(&self) -> &Case;
 
-    /// Returns whether the search of a change that adds a transaction would be as thorough as that of
-    /// the edited program.
+    /// Returns whether this backend can try a fix that adds a transaction. It cannot if its search
+    /// would cover less than a search of a program that really had that transaction.
     fn can_add_transaction(&self) -> bool;
 
-    /// Returns whether the budget is used up. The last result is then meaningless.
+    /// Returns whether the budget of runs or time is used up. If it is, the last trial may have
+    /// been cut short, so its result must not be used.
     fn is_exhausted(&self) -> bool;
 
-    /// Returns the rows of a query on the catalog, unless it fails. It must precede the first change.
+    /// Runs a query on the system catalog and returns its rows, or `None` if it fails. This must be
+    /// called before the first trial of a change.
     fn query(&mut self, sql: &str) -> Option<Vec<Row>>;
 
-    /// Returns the serial outcomes and the new errors in those runs, unless they cannot run. A trial that
-    /// changes anything must be that of the last search.
+    /// Runs the processes one after another, with the change of `trial` if it has one. Returns
+    /// their outcomes and the errors that do not occur without the change, or `None` if the runs
+    /// fail.
+    ///
+    /// If `trial` has a change, it must be the trial that was last passed to
+    /// [`search`](Self::search), because a backend may reuse the runs of that search.
     fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)>;
 
-    /// Returns the result of a search and its new errors, unless it cannot run. If it holds, its notes
-    /// say only what it has left out.
+    /// Searches the case with the change of `trial`. Returns the result and the errors that do not
+    /// occur without the change, or `None` if the search cannot run. If the verdict is `holds`, the
+    /// notes of the result only name the behavior that the backend could not explore.
     fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)>;
 }
 
-/// The case that a backend searches, and the command that it does so for.
+/// The case that a backend searches, with the options and the progress observer of the command.
 #[derive(Clone, Copy)]
 pub(crate) struct SearchContext<'a> {
     pub(crate) selected: &'a SelectedCase<'a>,
@@ -97,7 +114,8 @@ pub(crate) struct SearchContext<'a> {
 }
 
 impl SearchContext<'_> {
-    /// Returns the case with the built-in checks of the options.
+    /// Returns a copy of the case that also has the built-in checks which the options request, as
+    /// with `--guarantee`.
     pub(crate) fn checked_case(&self) -> Case {
         let mut case = self.selected.case.clone();
         case.guarantees.extend(&self.config.explore.guarantees);
@@ -105,15 +123,17 @@ impl SearchContext<'_> {
     }
 }
 
-/// How far a search goes.
+/// The options that determine how much a search covers, and when it stops.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SearchOptions {
-    /// The orders that must be covered. A backend may cover more, and its scope says which it has.
+    /// The orders of statements that the search must cover. A backend may cover more, and states
+    /// the actual coverage in the scope of its result.
     pub(crate) orders: Orders,
-    /// Whether to go on after a violation, as every search does after a run that is for review. The
-    /// remainder of the result says whether the backend has.
+    /// Whether to continue after a violation, in order to find others. A search always continues
+    /// after a finding that is only for review. [`Exploration::remainder`] shows whether the
+    /// backend did continue.
     pub(crate) keeps_going: bool,
-    /// Zero means no limit.
+    /// The time limit of this search. Zero means no limit.
     pub(crate) time_limit: Duration,
     /// The end of the time budget of a scan.
     pub(crate) deadline: Option<Instant>,
@@ -130,7 +150,9 @@ impl SearchOptions {
         }
     }
 
-    /// Returns the time that is left once `spent` has passed, in the form of [`Limits::time_ms`].
+    /// Returns the milliseconds that remain until the time limit, of which `spent` has been used,
+    /// or until the deadline if that is earlier. As in [`Limits::time_ms`], 0 means no limit, so
+    /// the result is at least 1 if there is a limit.
     pub(crate) fn time_left_ms(&self, spent: Duration) -> u64 {
         let own = (!self.time_limit.is_zero()).then(|| self.time_limit.saturating_sub(spent));
         let shared = self
@@ -143,37 +165,43 @@ impl SearchOptions {
 
 /// The limits of the searches for fixes.
 pub(crate) struct TrialLimits {
-    /// Those of one search.
+    /// The limits of each single search.
     pub(crate) each: Limits,
-    /// The end of the last one, on the clock of [`rowlock_engine::limits::now`].
+    /// The time at which all searches must have ended, on the clock of
+    /// [`rowlock_engine::limits::now`].
     pub(crate) deadline: Option<Instant>,
 }
 
 impl TrialLimits {
-    /// Returns the deadline on the real clock, which limits the searches on a real server.
+    /// Converts the deadline to the system's monotonic clock, which the searches on a real server
+    /// use.
     fn real_deadline(&self) -> Option<Instant> {
         let now = rowlock_engine::limits::now();
         Instant::now().checked_add(self.deadline?.saturating_duration_since(now))
     }
 }
 
-/// A case with a change that may be a fix.
+/// A case with a candidate fix applied, to be searched in order to see whether the fix works.
 #[derive(Clone)]
 pub(crate) struct Trial<'a> {
     /// The case, with the changes to its processes.
     pub(crate) case: Case,
-    /// Changes their statements.
+    /// Rewrites the statements of the processes before they reach the server, for example to add
+    /// `FOR UPDATE`.
     pub(crate) rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub(crate) setup: Option<&'a str>,
-    /// The findings that may remain. The search may end at any other, even if it is for review.
+    /// The findings of other races, which the fix need not remove. The search may stop at any other
+    /// finding, even one that is only for review.
     pub(crate) tolerated: &'a [Finding],
     pub(crate) errors: ErrorRules,
-    /// Whether a violation needs its trace, from which to derive a better change.
+    /// Whether to record the server's states for a violation. They are needed to derive a better
+    /// fix from the failure of this one.
     pub(crate) wants_trace: bool,
 }
 
-/// Says which errors in a [`Trial`] are new, and which of those rule its change out.
+/// Decides which database errors in a [`Trial`] are caused by the candidate fix, and which of those
+/// disqualify it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ErrorRules {
     /// The errors that occur without any change.
@@ -183,12 +211,15 @@ pub(crate) struct ErrorRules {
 }
 
 impl ErrorRules {
-    /// Returns whether a change that raises a new error of this class can still be a remedy.
+    /// Returns whether a candidate fix remains acceptable if it causes an error of this class. It
+    /// does if the application can retry or handle the error, or if the error only reports that an
+    /// earlier one aborted the transaction. Without a change, every error is acceptable.
     fn accepts(&self, class: ErrorClass) -> bool {
         is_transient(class) || class == ErrorClass::TransactionAborted || !self.has_change
     }
 
-    /// Returns the new errors among `all`, unless one of them rules the change out.
+    /// Returns those errors in `all` that do not occur without the candidate fix, or `None` if one
+    /// of them disqualifies the fix.
     fn new_errors(&self, mut all: Errors) -> Option<Errors> {
         all.retain(|code, _| !self.known.contains_key(code));
         all.values()
@@ -197,7 +228,8 @@ impl ErrorRules {
     }
 }
 
-/// Returns whether an error is one that correct code can meet, and must then retry or handle.
+/// Returns whether an error of this class can occur in correct code under concurrency, which must
+/// then retry or handle it.
 pub(crate) fn is_transient(class: ErrorClass) -> bool {
     use ErrorClass::{Contention, Deadlock, Serialization, Unique};
     matches!(class, Serialization | Deadlock | Contention | Unique)

@@ -1,4 +1,5 @@
-//! The backend that restarts every run on a real server.
+//! The backend that searches on a real database server. A server cannot undo a step, so every run
+//! starts again from the initial state.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -21,20 +22,25 @@ use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
 use crate::simulation::coverage::vacuous_hint;
 use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
 
-/// The number of runs that the search of one change may have: a constant, and a multiple of the runs
-/// of the finding. All searches together may have `SEARCHES` times as many.
+/// The number of runs allowed for trying one candidate fix is `RUNS.0 + RUNS.1 * n`, where `n` is
+/// the number of runs of the search that found the violation. All candidates together may use
+/// `SEARCHES` times as many.
 const RUNS: (u64, u64) = (200, 4);
 const SEARCHES: u64 = 2;
 
-/// A case as a server searches it.
+/// A case that has been prepared for a search on a real server.
 pub(crate) struct ServerCase {
-    /// The case, with the built-in checks of the options.
+    /// The case, including the built-in checks that the options request.
     pub(crate) case: Case,
-    /// The parts that have been removed from the case, without which the search cannot pass.
+    /// The names of the features that the case needs but a real server cannot explore, such as
+    /// `clock advances`. If there are any, a search that finds no violation is `incomplete` instead
+    /// of `holds`.
     pub(crate) left_out: Vec<String>,
-    /// Why a server is used, unless the user has asked for it.
+    /// The note that tells the user why the search moved to a real server. It is `None` if the user
+    /// asked for the server.
     pub(crate) note: Option<String>,
-    /// The rows and the results of a test, if the case comes from one.
+    /// The initial rows and the responses that a scan recorded in a test, if the case comes from
+    /// one.
     pub(crate) test: Option<RecordedTest>,
 }
 
@@ -57,13 +63,15 @@ pub(crate) struct Server<'a> {
     searched: ServerCase,
     /// The options of the last search.
     last: SearchOptions,
-    /// Its result, on which the trials of fixes build.
+    /// The result of the last search, with which the searches for fixes are compared.
     result: Option<SearchResult>,
-    /// Whether the last search was given up because a request departed from its test.
+    /// Whether the last search was abandoned because a request behaved differently than in the test
+    /// that it was recorded from, for example by getting another status.
     has_departed: bool,
 }
 
-/// Says what a search on a real server has left out, if anything.
+/// Returns the clause `a real server cannot explore ...` for the features in `parts`, or `None` if
+/// there are none.
 fn cannot_explore(parts: &[String]) -> Option<String> {
     (!parts.is_empty()).then(|| format!("a real server cannot explore {}", parts.join(", ")))
 }
@@ -107,7 +115,8 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Returns the [`cold_reason`](SearchResult::cold_reason) of the last search.
+    /// Returns why the last search had to start the application's server process again for every
+    /// run, if it had to. See [`SearchResult::cold_reason`].
     pub(crate) fn cold_reason(&self) -> Option<String> {
         self.result.as_ref()?.cold_reason.clone()
     }
@@ -118,7 +127,8 @@ impl<'a> Server<'a> {
             && self.searched.case.bounds.preemptions > 0
     }
 
-    /// Does [`Proxy::probe`] with the test of its case.
+    /// Sends the recorded requests of the case one after another, without a search. `order` has the
+    /// indexes of their processes. See [`Proxy::probe`].
     pub(crate) fn probe(
         &mut self,
         order: &[usize],
@@ -129,12 +139,16 @@ impl<'a> Server<'a> {
         self.proxy.probe(&options, order)
     }
 
-    /// Adds to a result what the search has left out, which keeps it from passing.
+    /// Adjusts a result for the features that a real server could not explore. A search that would
+    /// hold becomes `incomplete` if the case needs any of them. `inner_race` describes a statement
+    /// that may have a race inside it, which only the simulator can explore.
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();
         let has_passed = found.verdict_without_violations().holds_or_lacks_event();
         if let Some(race) = inner_race.filter(|_| has_passed && self.wants_preemptions()) {
-            // Whoever asks for a server gets its weaker verdict, but the simulator would preempt.
+            // If the search moved here from the simulator, which would have explored this race, the
+            // result is incomplete. A user who asked for a real server has accepted that limit, and
+            // only gets a note.
             match self.searched.note {
                 Some(_) => left_out.push(race),
                 None => found
@@ -165,7 +179,9 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Returns the note that names the server. The scope of a pass does that itself.
+    /// Returns the note that says on which server the search ran. Returns `None` if the user chose
+    /// the server and the verdict is `holds`, because the scope of that verdict already names the
+    /// server.
     fn origin(&self, verdict: &Verdict) -> Option<String> {
         let server = self.name();
         match &self.searched.note {
@@ -233,7 +249,8 @@ impl Backend for Server<'_> {
         };
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
         let result = self.proxy.explore(&proxy_options);
-        // Without a server, the setup and the programs fail too, through no fault of theirs.
+        // If the database server has stopped, the setup and the programs fail too. Report the
+        // server's failure instead of theirs.
         if result.is_err() {
             self.check_alive()?;
         }
@@ -271,7 +288,7 @@ impl Backend for Server<'_> {
         _: Duration,
         _: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure> {
-        // It is the real server.
+        // The violation was found on a real server, so it needs no confirmation.
         Ok(None)
     }
 
@@ -282,7 +299,7 @@ impl Backend for Server<'_> {
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {
         let runs_max = RUNS.0 + RUNS.1 * found.counts.executions;
         let orders = match self.last.orders {
-            // The promising orders of the changed case would prove nothing.
+            // `Promising` covers only a few likely orders, which is too little to verify a fix.
             Orders::Promising => Orders::Preemptions(1),
             orders => orders,
         };
@@ -323,7 +340,8 @@ struct ServerTrials<'a> {
     options: SearchOptions,
     runs_max: u64,
     runs_left: u64,
-    /// The serial outcomes and errors of the last search, if it has needed them.
+    /// The outcomes and errors of running the processes one after another, if the last search has
+    /// already made those runs. They are reused once instead of being repeated.
     serial: Option<(SerialOutcomes, Errors)>,
     original: &'a SearchResult,
     /// The finding to remove.
@@ -359,7 +377,9 @@ impl Trials for ServerTrials<'_> {
     }
 
     fn can_add_transaction(&self) -> bool {
-        // The proxy commits it when its program can no longer crash or lose the connection.
+        // The proxy commits an added transaction only when the program has finished its work. By
+        // then the program can no longer crash or lose its connection, so the search would miss
+        // those faults just before the commit.
         let bounds = &self.searched.case.bounds;
         bounds.crashes == 0 && bounds.drops == 0
     }
@@ -378,7 +398,8 @@ impl Trials for ServerTrials<'_> {
         let known = self.serial.take();
         let serial = known.or_else(|| self.proxy.serial_outcomes(&options, &change));
         if serial.is_none() && !trial.errors.has_change {
-            // A limit has stopped them, and no change can be judged without them.
+            // The unchanged case could not be run one process after another, which means that a
+            // limit was reached. No fix can be verified without those outcomes, so end all trials.
             self.runs_left = 0;
         }
         let (outcomes, errors) = serial?;

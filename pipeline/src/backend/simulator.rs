@@ -1,4 +1,5 @@
-//! The backend that explores a simulated server, and undoes each step.
+//! The backend that searches on a simulated server. It backtracks by undoing steps instead of
+//! starting each run again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -35,18 +36,22 @@ use crate::{
     VacuousReason, Value, Verdict, Violation, supervise,
 };
 
-/// The number of times that programs may be started in all searches for fixes: a constant, and a
-/// multiple of their runs in the finding.
+/// All searches for fixes together may start programs `RUNS.0 + RUNS.1 * n` times, where `n` is the
+/// number of program starts in the search that found the violation.
 const RUNS: (u64, u64) = (128, 3);
 
-/// The simulator, and the case to search on it. It covers all orders.
+/// The simulator backend, with the case to search on it. Its search always covers all orders of
+/// statements, even if the options ask for fewer.
 pub(crate) struct Simulator<'a> {
     context: SearchContext<'a>,
-    /// The start of a serial order as a test has run it, if the case comes from one.
+    /// The results that the requests had in their test, such as their statuses, if the case comes
+    /// from a scan. The requests must have the same results when they run one after another here.
     known_turns: &'a [KnownTurn],
-    /// Whether the last search was given up because a request departed from its test.
+    /// Whether the last search was abandoned because a request behaved differently than in the test
+    /// that it was recorded from, for example by getting another status.
     has_departed: bool,
-    /// How often a program has been started in the last search, and in the trials since then.
+    /// The number of program starts in the last search. `trial_runs` counts those in the searches
+    /// for fixes since then.
     search_runs: u64,
     trial_runs: Rc<Cell<u64>>,
 }
@@ -67,8 +72,12 @@ impl<'a> Simulator<'a> {
         self.search_runs + self.trial_runs.get()
     }
 
-    /// Returns the gravest way in which a request departs from its test, with a description. If the
-    /// serial orders cannot run, the search reports the reason.
+    /// Runs the requests one after another, and compares their results with those recorded in the
+    /// test. Returns the most serious difference with a description, such as another status or a
+    /// missing write.
+    ///
+    /// Returns `None` if there is no difference, and also if these runs fail. The search that
+    /// follows then reports the reason.
     fn departure(&self, trials: &mut SimulatorTrials<'_>) -> Option<(Departure, String)> {
         if self.known_turns.is_empty() {
             return None;
@@ -119,7 +128,9 @@ impl<'a> Simulator<'a> {
         self.known_turns.iter().filter_map(of_turn).min()
     }
 
-    /// Returns the result of a search whose runs, if there were any, say nothing about the case.
+    /// Abandons the search because a request behaved differently than in its test, so that its runs
+    /// would say nothing about the application. Returns an `Invalid` outcome with `departure` as
+    /// its message.
     fn give_up(&mut self, departure: String) -> Attempt {
         self.has_departed = true;
         let file = &*self.context.selected.named.file;
@@ -153,7 +164,8 @@ impl Backend for Simulator<'_> {
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
-        // A search that spends its time on running programs can take minutes to report progress.
+        // Report once right away. A search that spends its time running programs can take minutes
+        // to reach its first progress report.
         observer.update(&selected.named, &Progress::default(), Duration::ZERO);
         let on_progress = &mut |progress: &Progress| {
             observer.update(&selected.named, progress, start.elapsed());
@@ -166,7 +178,8 @@ impl Backend for Simulator<'_> {
             ..
         } = *selected;
         let mut attempt = match trials.loaded {
-            // The serial runs need not be repeated.
+            // Continue with the recorded program runs from the comparison above, so that they need
+            // not be repeated.
             Some((db, programs)) => {
                 let loaded = (db, programs, trials.seeds);
                 resume(scenario, case, is_imported, &explore, loaded, on_progress)
@@ -177,7 +190,8 @@ impl Backend for Simulator<'_> {
             return Ok(attempt);
         };
         self.search_runs = found.counts.program_runs;
-        // The write may have matched no row in the test either, so a violation counts.
+        // A request that sent a write in its test may have changed no row here. That write may have
+        // matched no row in the test either, so any violations are still reported.
         let violations = found.take_violations();
         match found.verdict {
             Verdict::Holds
@@ -232,7 +246,8 @@ impl Backend for Simulator<'_> {
         let seed = selected.named.seed.unwrap_or(config.explore.program_seed);
         let total = Duration::from_millis(config.explore.limits.time_ms);
         let time = TimeLimit { total, spent };
-        // The confirmation keeps to the time limit itself, without counting the server's start.
+        // The confirmation enforces the time limit itself, so that the time to start the server
+        // does not count.
         let untimed = Limits {
             time_ms: 0,
             ..config.explore.limits
@@ -271,7 +286,9 @@ impl Rewriter for StatementLog {
     }
 }
 
-/// Collects the new errors, and ends the search at one that no retry or handler is meant for.
+/// A monitor for the trial of a candidate fix. It collects the database errors that do not occur
+/// without the fix. It stops the search at an error that an application cannot be expected to retry
+/// or handle, such as a syntax error.
 struct NewErrors {
     rules: ErrorRules,
     found: Rc<RefCell<Errors>>,
@@ -283,7 +300,8 @@ impl NewErrors {
             return None;
         };
         let error = response?.error()?;
-        // Any wait can be made to outlast a timeout, so that is no fault of the change.
+        // The search itself injects lost connections, and can make any wait last until a timeout
+        // expires. Such errors are not caused by the fix.
         let is_injected = error.class == ErrorClass::ConnectionLost || observation.follows_timeout;
         (!is_injected && !self.rules.known.contains_key(&error.code)).then_some(error)
     }
@@ -333,18 +351,22 @@ fn spec_of(specs: &[ProcessSpec], process: &Process) -> Option<ProcessSpec> {
         .cloned()
 }
 
-/// The searches for the fixes of one violation. They share one run of the setup command and one recording
-/// of the programs until a history is cut off, because no change shows in the replies.
+/// The searches for the fixes of one violation. They share one run of the setup command and one
+/// recording of the programs' behavior. The recording stays valid because a fix rewrites statements
+/// outside the program, which sees only the replies. It is replaced if some run of a program could
+/// not be followed to its end.
 struct SimulatorTrials<'a> {
     selected: &'a SelectedCase<'a>,
     case: Case,
     options: ExploreOptions,
-    /// The server after the setup command, and the programs.
+    /// The simulated server in its state after the setup, and the programs. It is `None` until they
+    /// are first needed.
     loaded: Option<(BoxedEngine, Programs)>,
     seeds: Seeds,
-    /// How often the programs may be started in all.
+    /// The maximum number of program starts in all trials together.
     runs_max: u64,
-    /// The counter to which their starts are added, and the number that has been added to it.
+    /// The backend's counter of program starts in trials. `counted_runs` is how many starts this
+    /// value has already added to it.
     total_runs: Rc<Cell<u64>>,
     counted_runs: u64,
 }
@@ -376,7 +398,8 @@ impl<'a> SimulatorTrials<'a> {
     fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
         let SelectedCase { case, .. } = *self.selected;
         if case.has_programs() || self.selected.is_imported {
-            // A history that was cut off would make every later search incomplete.
+            // If a recorded run of a program was cut off before its end, reusing the recording
+            // would make every later search incomplete.
             if self.loaded.is_none() || self.seeds.is_cut_off() {
                 let path = &self.selected.scenario.source.path;
                 let mut db = simulator(case);
@@ -393,7 +416,8 @@ impl<'a> SimulatorTrials<'a> {
         Some((simulator(case), Vec::new()))
     }
 
-    /// Returns the explorer of a trial, which adds the new errors to `found`.
+    /// Returns an explorer for the case with the change of `trial`. During its search, it adds to
+    /// `found` the errors that do not occur without the change.
     fn explorer(&mut self, trial: &Trial<'_>, found: &Rc<RefCell<Errors>>) -> Option<Explorer> {
         let (db, specs) = self.load()?;
         self.seeds.rewrite_with(&trial.rewriter);
@@ -464,7 +488,8 @@ impl Trials for SimulatorTrials<'_> {
             let errors = Rc::default();
             let explorer = self.explorer(&trial, &errors)?;
             let found = explorer.run_with(&mut |_| ControlFlow::Continue(()));
-            // A check of the changed scenario would add this advance too.
+            // The changed code needs a further clock advance. `rowlock check` would add one if the
+            // user made this change, so the trial does too.
             if found.as_ref().is_ok_and(calls_for_clock_advance) {
                 trial.case.bounds.clock += 1;
                 continue;

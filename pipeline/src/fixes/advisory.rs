@@ -1,4 +1,5 @@
-//! Advises on an advisory lock that the code has taken, but that has not protected its work.
+//! Gives advice for a violation in which the code took an advisory lock, but the lock did not
+//! protect its work.
 
 use rowlock_reports::explain::is_due_to_pooled_lock;
 

@@ -1,7 +1,10 @@
-//! Derives a fix from the checks and the acts of a violation.
+//! Derives candidate fixes from the statements that are blamed for a violation: the *check*, a read
+//! whose result went stale, and the *act*, the write that relied on that result.
 //!
-//! A trial shows only that a change works for the values and the users of one case. So a lock is derived
-//! only for a row that the condition of the check determines, and an index only for that whole condition.
+//! Searching again with a fix shows only that it works for the values and users of this one case.
+//! Locking an unrelated row that both requests happen to share would pass too. A lock is therefore
+//! derived only for a row that the check's `WHERE` condition identifies, and a unique index only if
+//! it covers that whole condition.
 
 use std::sync::Arc;
 
@@ -21,14 +24,15 @@ use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
 use super::statement::{is_row_query, locks_rows_of, missing_lock, quote, with_order};
 
-/// A read, and the later statement of its process that relies on it.
+/// A read (`check`), and the later statement of the same process that relies on its result (`act`).
+/// A fix must protect the interval between them.
 #[derive(Clone, Copy)]
 struct Span<'a> {
     check: &'a Sent<'a>,
     act: &'a Sent<'a>,
     /// The table that the read has searched.
     table: &'a Table,
-    /// The kind of another process's write to a row of it, if that is known.
+    /// How another process changed that table and so made the read stale, if that is known.
     interference: Option<ChangeKind>,
 }
 
@@ -44,7 +48,8 @@ impl Span<'_> {
     }
 }
 
-/// Returns the change of one kind that protects a span.
+/// A function that derives one kind of fix for a read and the write that relies on it. It returns
+/// the description of the fix and the edit that applies it, or `None` if this kind does not apply.
 type Rule<'a> = fn(&Deriver<'a>, Span<'a>) -> Option<(Change, Edit)>;
 
 pub(super) struct Deriver<'a> {
@@ -54,14 +59,18 @@ pub(super) struct Deriver<'a> {
     pub(super) keys: Keys,
     /// The paths and bodies of the requests.
     pub(super) input: &'a str,
-    /// Whether the case has all the code that a setting of every session would affect.
+    /// Whether the case contains all the code that a global setting, such as the isolation level,
+    /// would affect. It is false in a scan, which races only two of the application's requests at a
+    /// time.
     pub(super) is_whole_program: bool,
 }
 
 impl<'a> Deriver<'a> {
-    /// Returns the fix that the blame calls for, followed by those to fall back on if it fails its trial.
+    /// Returns the candidate fixes for the violation, the most suitable one first. Each later one
+    /// is a fallback in case the earlier ones do not work.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        // No lock follows from the place of an interruption.
+        // Ignore the blames that only say where a process was interrupted. They name no stale read,
+        // so no lock can be derived from them.
         let blames = self.history.violation.blame.iter();
         let blames = Vec::from_iter(blames.filter(|blame| blame.is_cause()));
         let mut spans = Vec::from_iter(blames.iter().filter_map(|blame| self.span(blame)));
@@ -70,7 +79,9 @@ impl<'a> Deriver<'a> {
             spans.extend(self.rejected_write());
         }
         let rivals = Vec::from_iter(blames.iter().filter_map(|blame| self.rival(blame)));
-        // A lock holds back only those who take it too, but two that take it can deadlock.
+        // Each lock is tried first in both processes, because it blocks only processes that also
+        // request it. It is then tried in the blamed process alone, because locking in both can
+        // deadlock.
         let lock =
             |rule: Rule<'a>| [&rivals[..], &[]].map(|rivals| self.apply(rule, &spans, rivals));
         let index = spans.first().and_then(|span| self.index(*span));
@@ -98,8 +109,9 @@ impl<'a> Deriver<'a> {
         all
     }
 
-    /// Returns a table, unless it is one that the judge does not compare. Such a table holds sessions or
-    /// stands in for a cache, and a lock on it would at best make the requests of one user take turns.
+    /// Returns the table with this name, unless all its columns are excluded from the comparison of
+    /// outcomes. Such a table typically holds web sessions or cache entries. Locking it would at
+    /// best serialize the requests of a single user, which does not fix the race.
     fn table(&self, name: &str) -> Option<&'a Table> {
         let mut tables = self.serial.tables().iter();
         let table = tables.find(|table| *table.name == *name || is_named(&table.name, &fold(name)));
@@ -121,7 +133,12 @@ impl<'a> Deriver<'a> {
         })
     }
 
-    /// Returns the write that has made a check stale, with the last query of that table before it.
+    /// Returns the other process's side of a race: its write that made the blamed read stale, and
+    /// its last query of that table before the write. A lock may have to be added to that query
+    /// too.
+    ///
+    /// Returns `None` if the other process sends the same query as the blamed one, because the fix
+    /// then already applies to it.
     fn rival(&self, blame: &Blame) -> Option<Span<'a>> {
         let own = self.span(blame)?;
         let act = self.history.at(blame.interference.as_ref()?.step)?;
@@ -134,9 +151,11 @@ impl<'a> Deriver<'a> {
         Some(Span { check, act, ..own })
     }
 
-    /// Returns the first write that has failed or matched no row because another session wrote its table,
-    /// with the query of that table before it. Such a run has no blame if the code noticed the conflict,
-    /// and then went wrong.
+    /// Returns the first write that had a serialization failure or matched no row while another
+    /// session also wrote its table, together with the last query of that table before it.
+    ///
+    /// This is the fallback for a violation without blamed statements. Those are missing if the
+    /// code detected the conflict, for example with a version column, and then handled it wrongly.
     fn rejected_write(&self) -> Option<Span<'a>> {
         let history = self.history;
         history.statements.iter().find_map(|act| {
@@ -160,7 +179,8 @@ impl<'a> Deriver<'a> {
         })
     }
 
-    /// Iterates over the queries of a table by the same process before `sent`, from the latest on.
+    /// Iterates over the queries of `table` that the process of `sent` ran before `sent`, the most
+    /// recent first.
     fn queries_before(
         &self,
         sent: &'a Sent<'a>,
@@ -171,7 +191,10 @@ impl<'a> Deriver<'a> {
             .filter(|other| other.statement.verb() == Verb::Select && other.reads(&table.name))
     }
 
-    /// Applies a rule to the spans and the rivals that it suits, unless it suits none of the former.
+    /// Builds a candidate fix with `rule`. The first of `spans` to which the rule applies
+    /// determines the change. That change is then also made in every element of `spans` and
+    /// `rivals` (the reads and writes of the other process) for which the rule derives the same
+    /// change. Returns `None` if the rule applies to none of `spans`.
     fn apply(&self, rule: Rule<'a>, spans: &[Span<'a>], rivals: &[Span<'a>]) -> Option<Candidate> {
         let (change, _) = spans.iter().find_map(|span| rule(self, *span))?;
         let all = spans
@@ -184,7 +207,8 @@ impl<'a> Deriver<'a> {
         Some(self.candidate(change.clone(), edits))
     }
 
-    /// Creates a candidate with the first edit of each site.
+    /// Creates a candidate from `change` and its edits. If several edits apply to the same
+    /// statement, only the first is kept.
     fn candidate(&self, change: Change, all: impl Iterator<Item = Edit>) -> Candidate {
         let mut edits: Vec<Edit> = Vec::new();
         for edit in all {
@@ -199,11 +223,13 @@ impl<'a> Deriver<'a> {
         Candidate { change, edits }
     }
 
-    /// Returns the change to one statement, in the transaction that it has.
+    /// Returns an edit that applies `action` to the statement `sent`, without adding a transaction.
     fn edit(&self, sent: &Sent<'a>, action: Action) -> Edit {
         let history = self.history;
         let mut sender = history.sender(sent);
-        // The change also applies to the statements of the same form that other lines send.
+        // The edit applies to every statement that differs from this one only in its values.
+        // Collect the other source lines that send such statements, so that the report can list
+        // them.
         let own = history.stack(sent);
         for other in history.alike(sent) {
             let frame = history
@@ -226,7 +252,10 @@ impl<'a> Deriver<'a> {
         }
     }
 
-    /// Returns the change to a check that takes a lock, with a transaction that keeps it until the act.
+    /// Returns an edit that makes the read of a span take a lock with `action`. If necessary, the
+    /// edit also adds a transaction, so that the lock is held until the write that relies on the
+    /// read. Returns `None` if a transaction is needed but there is no clear point at which it
+    /// would end.
     fn edit_until_act(&self, Span { check, act, .. }: Span<'a>, action: Action) -> Option<Edit> {
         let history = self.history;
         let begins = history.alike(check).any(|sent| sent.transaction.is_none());
@@ -237,7 +266,9 @@ impl<'a> Deriver<'a> {
             let is_repetition = begins && check.site.matches(sent.site.step(), &sent.statement);
             sent.session == check.session && (is_repetition || sent.statement.ends_transaction())
         });
-        // The connections of a single server serve one request after another.
+        // An added transaction lasts until the process has finished its work. That point is unclear
+        // in a loop, with cancellations, and in a single server, whose connections serve one
+        // request after another.
         let has_clear_end =
             !check.is_in_loop && !check.process.is_single_server() && self.case.bounds.cancels == 0;
         let function = |sent| history.place(sent).and_then(|place| place.function.clone());
@@ -264,15 +295,18 @@ impl<'a> Deriver<'a> {
         span.has_stale_rows().then(|| self.lock_check(span))?
     }
 
-    /// Locks the last query of the table before the act, if the process has read it again after the check.
+    /// Adds `FOR UPDATE` to the last query of the table before the write, if the process read the
+    /// table again with another query after the blamed read.
     fn lock_reread(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let check = self.queries_before(span.act, span.table).next()?;
         let is_other = !span.check.site.matches(check.site.step(), &check.statement);
         (is_other && check.event > span.check.event).then(|| self.lock(Span { check, ..span }))?
     }
 
-    /// InnoDB also locks the rows that an aggregate reads, and from REPEATABLE READ on, the gaps that a
-    /// query has searched (MySQL manual, "InnoDB Locking").
+    /// Adds `FOR UPDATE` to an aggregate, or to a query that missed a row, on MySQL and MariaDB.
+    /// Unlike PostgreSQL, InnoDB locks the rows that an aggregate reads. At REPEATABLE READ and
+    /// above, it also locks the gaps that a query has searched, which blocks inserts (MySQL manual,
+    /// "InnoDB Locking").
     fn lock_range(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let is_enough = span.interference == Some(ChangeKind::Delete)
             || span.check.process.isolation >= Isolation::RepeatableRead;
@@ -281,7 +315,9 @@ impl<'a> Deriver<'a> {
         applies.then(|| self.lock_check(span))?
     }
 
-    /// Avoids the upgrade of a shared lock.
+    /// Makes the read take an exclusive lock with `FOR UPDATE` if the later statement writes the
+    /// same table. This avoids the deadlock in which two transactions hold a shared lock and both
+    /// try to upgrade it.
     fn lock_exclusively(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let writes = span.act.statement.writes();
         let is_upgrade = writes
@@ -290,8 +326,12 @@ impl<'a> Deriver<'a> {
         is_upgrade.then(|| self.lock_check(span))?
     }
 
-    /// Returns the row that all rows of a lookup are or belong to, as its table and key, with the column
-    /// whose value names it.
+    /// Chooses a row whose lock would protect everything that the read of a span looks for. If the
+    /// read selects by a unique key, this can be that row itself. Otherwise it is a parent row,
+    /// such as the `team` row for `WHERE team_id = 7`.
+    ///
+    /// Returns the row's table, its key column, and the column of the read's condition that has the
+    /// key's value.
     fn parent(&self, span: Span<'a>) -> Option<(&'a Table, &'a Arc<str>, String)> {
         let Span { check, table, .. } = span;
         let lookup = Lookup::of(&check.statement, &table.name)?;
@@ -311,8 +351,10 @@ impl<'a> Deriver<'a> {
             let (parent, key) = self.keys.parent(self.serial.tables(), table, column)?;
             Some((self.table(&parent.name)?, key, column.to_owned()))
         }));
-        // Each would do. The narrowest holds back the fewest requests, and the one that was read last is
-        // the object of the request rather than its user.
+        // Locking any of these parents would work. Prefer one that no other candidate refers to,
+        // such as a team rather than its organization, because it blocks the fewest requests. Among
+        // those, prefer the one that was read last, which is usually the object of the request
+        // rather than its user.
         let rank = |parent: &Table| {
             let is_wider = parents
                 .iter()
@@ -327,8 +369,9 @@ impl<'a> Deriver<'a> {
             .cloned()
     }
 
-    /// Returns whether the process commits an `INSERT` or a `DELETE` in the table before it first sends the
-    /// check.
+    /// Returns whether the process commits an `INSERT` or a `DELETE` in the span's table before it
+    /// first sends the span's read. A lock that is taken at the read would then come too late to
+    /// cover that write.
     fn changes_rows_before(&self, Span { check, table, .. }: Span<'a>) -> bool {
         let history = self.history;
         let mut checks = history.alike(check);
@@ -346,8 +389,10 @@ impl<'a> Deriver<'a> {
 
     fn lock_parent(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let (parent, key, column) = self.parent(span)?;
-        // A parent guards its rows only if they come and go under its lock. Others would see this change
-        // without its consequences, even if that does no harm with the rows of this case.
+        // A lock on the parent protects the child rows only if they are inserted and deleted while
+        // it is held. If the process commits such a write earlier, others can see it before the
+        // rest of the work is done. That may be harmless with the rows of this case, but not in
+        // general.
         if parent.name != span.table.name && self.changes_rows_before(span) {
             return None;
         }
@@ -365,7 +410,8 @@ impl<'a> Deriver<'a> {
     }
 
     fn immediate(&self) -> Change {
-        // Without a timeout, the second transaction fails at once. A script may have set its own.
+        // Without a busy timeout, the second `BEGIN IMMEDIATE` fails at once instead of waiting.
+        // None is added if a process has a connect script, which may set its own.
         let has_script = self.case.processes.iter().any(|p| p.connect.is_some());
         let connect = (!has_script).then(|| "PRAGMA busy_timeout = 5000".to_owned());
         Change::BeginImmediate { connect }
@@ -386,8 +432,9 @@ impl<'a> Deriver<'a> {
         Some((self.immediate(), edit))
     }
 
-    /// Changes every deferred transaction if SQLite has refused a lock. There is only one write lock,
-    /// so no check has to tell which.
+    /// Replaces every deferred `BEGIN` with `BEGIN IMMEDIATE`, if some statement failed with
+    /// "database is locked". This needs no blamed read, because SQLite has only one write lock for
+    /// the whole database.
     fn begin_all_immediate(&self) -> Option<Candidate> {
         let all = &self.history.statements;
         let is_busy = |sent: &Sent<'_>| {
@@ -399,7 +446,8 @@ impl<'a> Deriver<'a> {
         (all.iter().any(is_busy) && !candidate.edits.is_empty()).then_some(candidate)
     }
 
-    /// Sorts the rows of a statement that both holds a lock of a deadlock and waits for one.
+    /// Adds `ORDER BY` on a unique key to a statement that deadlocks while it locks several rows,
+    /// so that all processes lock the rows in the same order.
     fn order(
         &self,
         Span {
@@ -423,13 +471,16 @@ impl<'a> Deriver<'a> {
         });
         let has_index =
             matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
-        // A row can also come to match through an update. A test of existence always returns a row.
+        // An index helps only if the read found no row. The missed row need not have been inserted,
+        // since an update can make an existing row match. A read with the table in a subquery, as
+        // in `SELECT EXISTS (...)`, returns a row even if it finds none.
         let has_missed_row = span.is_phantom() || !check.has_rows();
         let is_nested = mentions(&check.statement, &table.name)
             .iter()
             .all(|at| check.statement.depth(*at) > 0);
         let has_found_none = has_missed_row && (is_nested || !check.has_rows());
-        // Only the serial outcomes show that the index rejects no row that the program wants.
+        // The outcomes of running the processes one after another must be known. Only they can show
+        // that the index rejects no row that the program means to store.
         if !adds_row || has_index || !has_found_none || !self.serial.are_known() {
             return None;
         }
@@ -465,7 +516,9 @@ impl<'a> Deriver<'a> {
         unique_index(&check.statement, check.args, table, &evidence).map(Candidate::of)
     }
 
-    /// Returns the higher isolation levels, if each check is in the transaction of its act.
+    /// Returns the higher isolation levels to try as fixes. There are none unless a level can help,
+    /// which requires among other things that each blamed read is in the same transaction as the
+    /// write that relies on it.
     fn levels(&self, spans: &[Span<'_>]) -> Vec<Isolation> {
         let is_atomic = |Span { check, act, .. }: &Span<'_>| {
             check.event == act.event
@@ -483,8 +536,11 @@ impl<'a> Deriver<'a> {
             .collect()
     }
 
-    /// Returns whether the counterexample has a schema change that `spans` do not rule out as its cause. An
-    /// isolation level does not apply to the schema, so it could only pass its trial by accident.
+    /// Returns whether a schema change in the counterexample may be the cause of the violation.
+    /// That is so if it runs between a blamed read and its write, or if no statements are blamed.
+    ///
+    /// Isolation levels do not apply to the schema, so a higher level could then remove the
+    /// violation only by accident.
     fn may_involve_schema_change(&self, spans: &[Span<'_>]) -> bool {
         let statements = self.history.statements.iter();
         let mut changes = statements.filter(|sent| sent.parts().any(|part| part.changes_schema()));

@@ -1,4 +1,4 @@
-//! A change to try, and what it does to each statement.
+//! Represents a candidate fix, and applies it to the statements that the processes send.
 
 use std::sync::Arc;
 
@@ -18,13 +18,15 @@ pub(super) struct Candidate {
     pub(super) edits: Vec<Edit>,
 }
 
-/// The change to the statements that one place sends.
+/// The part of a candidate fix that applies to one step of a script, or to all statements of a
+/// program that differ only in their values.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Edit {
     pub(super) site: Site,
     pub(super) sender: Sender,
     pub(super) action: Action,
-    /// Whether the statement needs a transaction that the code does not begin.
+    /// Whether the fix must begin a transaction before the statement, because the code sends it
+    /// outside one.
     pub(super) begins: bool,
     /// See [`Rewrite::encloses`].
     pub(super) encloses: bool,
@@ -36,8 +38,10 @@ pub(super) struct Edit {
 pub(super) enum Action {
     Lock,
     BeginImmediate,
-    /// Locks the row of `table` whose `key` has the value that the statement requires of a `column` of
-    /// the table `searched`.
+    /// Locks a parent row before the statement, with
+    /// `SELECT 1 FROM table WHERE key = value FOR UPDATE`. The value is the one that the
+    /// statement's condition requires for `column` of the table `searched`. For example,
+    /// `WHERE team_id = 7` leads to a lock on the `team` row with `id = 7`.
     LockParent {
         table: String,
         key: String,
@@ -45,23 +49,27 @@ pub(super) enum Action {
         column: String,
     },
     Order(String),
-    /// Runs these statements before it, and then possibly one [after](Rewrite::after) it.
+    /// Runs the listed statements before the edited one, and the optional statement
+    /// [after](Rewrite::after) it.
     Surround(Vec<String>, Option<&'static str>),
     /// Inserts these statements into a batch, at the start of its transaction.
     Insert(Vec<String>),
 }
 
-/// A step of a script, or the statements of programs that differ only in their values.
+/// Identifies the statements that an edit applies to: one step of a script, or all statements of
+/// programs that differ from `sql` only in their values.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Site {
     pub(super) process: Arc<str>,
     pub(super) step: Option<Arc<str>>,
-    /// The text in the file, or one that was sent.
+    /// The SQL of the step as it is written in the file or, for a program, one example of the
+    /// statement as it was sent.
     pub(super) sql: Arc<str>,
 }
 
 impl Site {
-    /// Returns the names of the process and of the step, if it is one of a script.
+    /// Returns the names of the process and of the step, or `None` if the statement comes from a
+    /// program instead of a script.
     pub(super) fn step(&self) -> Option<(&str, &str)> {
         Some((&self.process, self.step.as_deref()?))
     }
@@ -77,7 +85,9 @@ impl Site {
 }
 
 impl Edit {
-    /// Returns the change to a statement with these arguments, or without any, in the form for a report.
+    /// Returns how to rewrite `statement`, which was sent with the arguments `args`. If `args` is
+    /// `None`, the result is meant for a report, and has a placeholder instead of a program's
+    /// actual value.
     fn apply(&self, statement: &Statement<'_>, args: Option<&[Value]>) -> Option<Rewrite> {
         let mut rewrite = Rewrite {
             begin: self.begins.then(|| match statement.dialect() {
@@ -99,7 +109,8 @@ impl Edit {
             } => {
                 let value = Lookup::of(statement, searched)?.value_of(column)?;
                 let value = match (args, &self.site.step) {
-                    // The value of one run would mean nothing in a program.
+                    // A program sends other values in other runs, so the report shows a placeholder
+                    // such as `:team_id`.
                     (None, None) => format!(":{column}"),
                     _ => literal(statement, value, args.unwrap_or_default()),
                 };
@@ -118,18 +129,20 @@ impl Edit {
 }
 
 impl Candidate {
-    /// Creates one that changes no statement.
+    /// Creates a candidate that edits no statement, such as a unique index or an isolation level.
     pub(super) fn of(change: Change) -> Candidate {
         let edits = Vec::new();
         Candidate { change, edits }
     }
 
-    /// Returns whether it starts or prolongs a transaction.
+    /// Returns whether the fix starts a new transaction or extends an existing one.
     pub(super) fn adds_transaction(&self) -> bool {
         self.edits.iter().any(|edit| edit.begins || edit.encloses)
     }
 
-    /// Returns the change to a statement that a process sends.
+    /// Returns how the fix rewrites a statement that a process sends, or `None` if it leaves the
+    /// statement unchanged. `step` has the names of the process and of the step, if the sender is a
+    /// script.
     pub(super) fn rewrite(
         &self,
         step: Option<(&str, &str)>,

@@ -20,29 +20,32 @@ use super::lookup::mentions;
 
 /// A statement that a script or a program has sent.
 pub(super) struct Sent<'a> {
-    /// The index of its event.
+    /// The index in the schedule of the event that sent the statement.
     pub(super) event: usize,
     pub(super) process: &'a Process,
     /// The label of its session.
     pub(super) session: &'a str,
     pub(super) statement: Statement<'a>,
     pub(super) args: &'a [Value],
-    /// How it has ended, if it has.
+    /// The statement's result or error, or `None` if it had not finished by the end of the run.
     pub(super) outcome: Option<&'a Outcome>,
     pub(super) site: Site,
-    /// The event that has begun its transaction, if it is in one.
+    /// The index of the event that began the statement's transaction, or `None` if it ran outside a
+    /// transaction.
     pub(super) transaction: Option<usize>,
-    /// Whether it is a step in a loop.
+    /// Whether the statement is a script's step with `for_each`, which runs once per row.
     pub(super) is_in_loop: bool,
 }
 
 impl<'a> Sent<'a> {
-    /// Iterates over its statements, of which only a [batch](History::batches) has several.
+    /// Iterates over the individual SQL statements in the text that was sent. There are several
+    /// only if it is a multi-statement [batch](History::batches).
     pub(super) fn parts(&self) -> impl Iterator<Item = Statement<'a>> + use<'a> {
         Statement::batch(self.statement.source(), self.statement.dialect())
     }
 
-    /// Returns whether it names a table as a source of rows.
+    /// Returns whether the statement names `table` as a source of rows, after `FROM`, `JOIN` or
+    /// `UPDATE`.
     pub(super) fn reads(&self, table: &str) -> bool {
         !mentions(&self.statement, table).is_empty()
     }
@@ -57,7 +60,8 @@ impl<'a> Sent<'a> {
 pub(super) struct History<'a> {
     pub(super) violation: &'a Violation,
     pub(super) statements: Vec<Sent<'a>>,
-    /// The queries that consist of several statements, each with the first of those.
+    /// The requests that consist of several SQL statements. The field `statement` of each holds
+    /// only the first of them.
     batches: Vec<Sent<'a>>,
 }
 
@@ -67,8 +71,9 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
     Some((Arc::clone(step.sql()?), step.for_each.is_some()))
 }
 
-/// Returns whether `orm` may have built a statement, and not merely passed it on as raw SQL. The call
-/// stacks of SeaORM and Diesel do not tell, but both quote every name.
+/// Returns whether `orm` may have generated a statement, as opposed to passing on raw SQL that the
+/// programmer wrote. For SeaORM and Diesel, the call stack does not show the difference. Both quote
+/// every name, however, so a statement without a quoted name must be raw SQL.
 fn may_have_built(orm: Orm, statement: &Statement<'_>) -> bool {
     let mut tokens = statement.tokens().iter();
     !matches!(orm, Orm::SeaOrm | Orm::Diesel)
@@ -76,7 +81,9 @@ fn may_have_built(orm: Orm, statement: &Statement<'_>) -> bool {
 }
 
 impl<'a> History<'a> {
-    /// Leaves out the statements of actors, which cannot be changed.
+    /// Collects the statements that scripts and programs sent in a counterexample. The statements
+    /// of actors (Rust library code that a scenario runs as a process) are omitted, because a fix
+    /// cannot change them.
     pub(super) fn new(case: &'a Case, violation: &'a Violation) -> History<'a> {
         let dialect = case.database;
         let events = &violation.schedule.events;
@@ -131,8 +138,9 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Returns the last statement or batch that a session has sent up to an event, after the earlier ones
-    /// of its transaction.
+    /// Returns the statements and batches of the transaction that `session` is in at `event`, from
+    /// its start up to that event, in order. If the session's last statement ran outside a
+    /// transaction, returns only that statement.
     pub(super) fn transaction_at(&self, session: &str, event: usize) -> Vec<&Sent<'a>> {
         let all = self.statements.iter().chain(&self.batches);
         let mut own = Vec::from_iter(all.filter(|s| s.session == session && s.event <= event));
@@ -144,8 +152,9 @@ impl<'a> History<'a> {
         own
     }
 
-    /// Returns whether two transactions may overlap. They do not if each statement is a transaction of its
-    /// own and runs in one step. No isolation level excludes such a run.
+    /// Returns whether two transactions may have overlapped in the counterexample. They did not if
+    /// every statement ran in autocommit mode without waiting or being paused. Such a run is
+    /// possible at every isolation level, so a higher level cannot be a fix.
     pub(super) fn may_have_overlap(&self, case: &Case) -> bool {
         let mut bodies = case.processes.iter().map(|process| &process.body);
         let mut all = self.statements.iter().chain(&self.batches);
@@ -182,13 +191,16 @@ impl<'a> History<'a> {
         all.rfind(|sent| sent.event <= event && *sent.session == **actor)
     }
 
-    /// Iterates over the statements of the same process before `sent`, from the latest on.
+    /// Iterates over the statements that the process of `sent` sent before `sent`, the most recent
+    /// first.
     pub(super) fn before<'b>(&'b self, sent: &'b Sent<'a>) -> impl Iterator<Item = &'b Sent<'a>> {
         let all = self.statements.iter().rev();
         all.filter(|other| other.event < sent.event && other.process.label == sent.process.label)
     }
 
-    /// Iterates over the statements that a change to `sent` applies to.
+    /// Iterates over the statements that an edit of `sent` would also change: those from the same
+    /// step of a script, or those of a program that differ only in their values. This includes
+    /// `sent` itself.
     pub(super) fn alike<'b>(&'b self, sent: &'b Sent<'a>) -> impl Iterator<Item = &'b Sent<'a>> {
         let all = self.statements.iter();
         all.filter(|other| sent.site.matches(other.site.step(), &other.statement))
@@ -199,15 +211,18 @@ impl<'a> History<'a> {
         calls(stack.map_or(&[], Vec::as_slice))
     }
 
-    /// Returns the line that stands for a statement.
+    /// Returns the source line at which a report asks the user to change the statement, if it is
+    /// known.
     pub(super) fn place(&self, sent: &Sent<'_>) -> Option<&'a StackFrame> {
         let blames = self.violation.blame.iter();
         let mut blamed = blames.flat_map(|blame| [&blame.check, &blame.act]);
         let is_sent = |blamed: &&BlamedStatement| blamed.event == sent.event;
         match blamed.find(is_sent) {
-            // The stack of a step is its line in the file.
+            // The call stack of a script's step is just its line in the scenario file, so only a
+            // program's statement needs the line that the blame has chosen.
             Some(own) if sent.site.step.is_none() => {
-                // An increment is reported at its caller, but a change is made where it is spelled out.
+                // A race on an increment such as `SET n = n + 1` is reported at the caller. A fix,
+                // however, must be made in the function that contains the statement.
                 let frames = self.stack(sent).iter();
                 let mut spelled = frames.filter(|frame| frame.mention == Mention::Statement);
                 let increment = spelled.next().filter(|_| sent.statement.is_increment());
@@ -217,19 +232,21 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Returns a place as `path:line`, as the steps of the report show it.
+    /// Formats a source location as `path:line`, in the same way as the report's list of steps.
     pub(super) fn location(&self, place: &StackFrame) -> String {
         distinct_place(place, &self.violation.stacks)
     }
 
-    /// Describes who sends a statement.
+    /// Describes a statement and its origin for a report: its process, and its step or source line.
     pub(super) fn sender(&self, sent: &Sent<'_>) -> Sender {
-        // The steps of an `sql_file` have no names that their author would know.
+        // The steps that come from an `sql_file` have generated names, which would mean nothing to
+        // the user. They are identified by their file and line instead.
         let mut steps = sent.process.steps().iter();
         let step = steps.find(|step| Some(&step.name) == sent.site.step.as_ref());
         let origin = step.and_then(|step| step.origin.as_ref());
         let step = step.filter(|_| origin.is_none());
-        // The violation of a trial has no places.
+        // A violation that was found while trying a fix has no source lines for its steps, so the
+        // step's position in its `sql_file` is the fallback.
         let origin = origin.map(|(file, line)| format!("{}:{line}", file.path));
         let place = self.place(sent).map(|at| self.location(at)).or(origin);
         let orm = self.stack(sent).first().and_then(|frame| frame.orm);

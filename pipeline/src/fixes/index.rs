@@ -1,4 +1,5 @@
-//! Derives the unique index that rejects a row only if a lookup would have found another one.
+//! Derives a unique index from the query with which a program checks that a row does not exist yet.
+//! The index must reject a new row only if that query would have found an existing one.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,11 +16,12 @@ use super::statement::{is_placeholder, literal, quote};
 /// The longest name of an index that all servers accept, in bytes.
 const NAME_MAX: usize = 63;
 
-/// The facts that tell the values that vary between requests from the constants of the program. The
-/// statement alone cannot, because an ORM sends both in the same way.
+/// The information that is used to decide whether a value in a query varies between requests, like
+/// an email address, or is a constant of the program, like `status = 'open'`. The statement alone
+/// does not show that, because an ORM sends both kinds in the same way.
 pub(super) struct Evidence<'a> {
-    /// The folded names of the columns that refer to other tables, each with whether the process has read
-    /// that table before.
+    /// The case-folded names of the table's foreign key columns. Each is paired with whether the
+    /// process read the referenced table before the query.
     pub(super) references: Vec<(String, bool)>,
     /// The paths and bodies of the requests.
     pub(super) input: &'a str,
@@ -30,13 +32,15 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns whether a column refers to a table that the process has read, if it refers to any.
+    /// Returns whether the process has read the table that `column` refers to, or `None` if the
+    /// column is not a foreign key.
     fn reference(&self, column: &str) -> Option<bool> {
         let found = self.references.iter().find(|(name, _)| name == column);
         found.map(|(_, is_read)| *is_read)
     }
 
-    /// Returns whether the source has a word as a string, or in the name of a constant.
+    /// Returns whether `word` appears in the source code as a string literal, such as `'open'`, or
+    /// within the name of a constant, such as `STATUS_OPEN`.
     fn spells(&self, word: &str) -> bool {
         let is_quoted = |quote: char| self.source.contains(&format!("{quote}{word}{quote}"));
         let names = self
@@ -47,7 +51,8 @@ impl Evidence<'_> {
     }
 }
 
-/// The part of a term in an index.
+/// How one condition of a query is used in the unique index: as an indexed column (`Key`), or in
+/// the `WHERE` clause of a partial index (`Filter`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Key,
@@ -81,9 +86,13 @@ struct Indexer<'a> {
 }
 
 impl Indexer<'_> {
-    /// Returns whether a value varies or is constant, unless that is unknown. A constant among the keys
-    /// would forbid duplicates that the application allows, such as two canceled orders. A variable in
-    /// the filter would protect only the value of the test.
+    /// Decides how a comparison of `column` with `value` is used in the index: `Key` if the value
+    /// varies between requests, `Filter` if it is a constant of the program, or `None` if that is
+    /// unknown. `is_alone` is whether this is the query's only equality condition.
+    ///
+    /// Both mistakes are harmful. Treating a constant as a key would forbid duplicates that the
+    /// application allows, such as two canceled orders. Treating a variable as a filter would
+    /// protect only the value that the test happened to use.
     fn role(&self, column: &str, value: &Range<usize>, is_alone: bool) -> Option<Role> {
         let statement = self.statement;
         let evidence = self.evidence;
@@ -101,7 +110,8 @@ impl Indexer<'_> {
         }
         let is_word = text.chars().all(|c| c.is_alphabetic() || "_- ".contains(c));
         let varies = if text.parse::<u8>().is_ok() {
-            // A small number occurs everywhere by chance.
+            // A small number can appear in the request by chance, so it counts only directly after
+            // the column's name, as in `kind=4`.
             let is_named = |plural| has_words(input, &format!("{column}{plural} {text}"));
             is_named("") || is_named("s")
         } else {
@@ -112,7 +122,9 @@ impl Indexer<'_> {
         let is_inline = has_placeholders && !is_placeholder(statement, value.start);
         let is_constant =
             !column.ends_with("_id") && (is_inline || (is_word && evidence.spells(&text)));
-        // Zero and one are how MySQL gets a flag.
+        // The value of the only equality condition is presumably what the query looks up, and so a
+        // key. The exceptions are a word, which may be a status, and 0 and 1, which MySQL uses for
+        // booleans.
         let is_sought = is_alone && !is_word && !matches!(&*text, "0" | "1");
         match (varies, is_constant) {
             (true, false) => Some(Role::Key),
@@ -122,14 +134,20 @@ impl Indexer<'_> {
         }
     }
 
-    /// Returns false if the request may choose the value of a flag.
+    /// Returns whether the value that a boolean column is compared with appears to be fixed by the
+    /// program. It does not if the request mentions the column's name, because the client may then
+    /// choose the value.
     fn is_fixed_flag(&self, column: &str) -> bool {
         !has_words(self.evidence.input, column)
     }
 
-    /// Returns whether the code may be content with several rows. It is if it picks one by an order, such
-    /// as the first, or if it lists the rows of a parent, which it can then count. Nor does asking whether
-    /// a parent has any row at all show that it may have only one.
+    /// Returns whether the query suggests that the application allows several matching rows, in
+    /// which case a unique index would be wrong. There are three such forms:
+    ///
+    /// - The query sorts or skips rows, as when it picks the first of several.
+    /// - It lists all the child rows of a parent, which the code may then count.
+    /// - Its whole condition is one foreign key. Asking whether a parent has any child does not
+    ///   imply that it may have only one.
     fn allows_several(&self, uniqueness: &Uniqueness) -> bool {
         let keys = &uniqueness.columns;
         let statement = self.statement;
@@ -172,7 +190,9 @@ impl Indexer<'_> {
     }
 }
 
-/// Returns the index for the lookup of a statement in `table`, if there is an exact one.
+/// Derives a unique index on `table` from the `WHERE` condition of `statement`. Returns `None`
+/// unless the index would reject exactly those rows for which the statement would have found an
+/// existing match.
 pub(super) fn unique_index(
     statement: &Statement<'_>,
     args: &[Value],
@@ -232,18 +252,21 @@ pub(super) fn unique_index(
     let condition = (!conditions.is_empty()).then(|| conditions.join(" AND "));
     let mut clause = String::new();
     match (dialect, condition) {
-        // It has neither partial indexes nor indexes on expressions.
+        // MariaDB has neither partial indexes nor indexes on expressions.
         (Dialect::MariaDb, Some(_)) => return None,
         (Dialect::MariaDb, None) if uniqueness.has_expression => return None,
         (_, None) => {}
-        // Keys that contain `NULL` are never duplicates (MySQL manual, "CREATE INDEX Statement").
+        // MySQL has no partial indexes. An extra key part that is `NULL` for the other rows has the
+        // same effect, because keys that contain `NULL` are never duplicates (MySQL manual, "CREATE
+        // INDEX Statement").
         (Dialect::MySql, Some(condition)) => {
             parts.push(format!("(CASE WHEN {condition} THEN 1 END)"))
         }
         (_, Some(condition)) => clause = format!(" WHERE {condition}"),
     }
     if parts.is_empty() {
-        // At most one row may pass the filter.
+        // With no key columns, an index on a constant ensures that at most one row satisfies the
+        // filter.
         parts.push("(1)".to_owned());
     }
     let sql = format!(
@@ -313,7 +336,8 @@ pub(crate) fn may_violate(uniqueness: &Uniqueness, inserts: &str, dialect: Diale
     false
 }
 
-/// Returns one form for the spellings that a collation or a type may take for equal.
+/// Normalizes a value so that texts which the database may consider equal compare as equal. It
+/// ignores case and trailing whitespace, and converts booleans to `1` and `0`.
 fn comparable(text: &str) -> String {
     match &*text.trim_end().to_lowercase() {
         "true" | "t" => "1".to_owned(),

@@ -41,7 +41,8 @@ pub(super) fn column_of<'a>(table: &'a Table, folded: &str) -> Option<&'a Arc<st
 }
 
 impl Keys {
-    /// Reads them through `query`. There are none if that fails, and SQLite needs none.
+    /// Reads the keys from the system catalog, using `query` to run the SQL. The result is empty if
+    /// the query fails, and for SQLite, whose fixes need no keys.
     pub(super) fn read(dialect: Dialect, query: impl FnOnce(&str) -> Option<Vec<Row>>) -> Keys {
         let rows = match dialect {
             Dialect::Postgres => query(POSTGRES),
@@ -62,7 +63,8 @@ impl Keys {
         keys
     }
 
-    /// Iterates over the folded names of the unique columns of a table, from its primary key on.
+    /// Iterates over the case-folded names of the columns of `table` that are unique on their own,
+    /// starting with the primary key.
     pub(super) fn unique<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a str> {
         let own = self
             .unique
@@ -102,7 +104,8 @@ impl Keys {
     }
 }
 
-/// Returns the table after which a column of `child` is named.
+/// Guesses from its name which table a column of `child` refers to, such as `teams` or `app_team`
+/// for `team_id`. Returns `None` if no table matches, or if several match only with a prefix.
 fn namesake<'a>(tables: &'a [Table], child: &Table, column: &str) -> Option<&'a Table> {
     let stem = column.strip_suffix("id").unwrap_or(column);
     let stem = Some(stem.trim_end_matches('_')).filter(|stem| !stem.is_empty())?;
@@ -114,6 +117,7 @@ fn namesake<'a>(tables: &'a [Table], child: &Table, column: &str) -> Option<&'a 
     let exact = others().find(|table| ends.iter().flatten().any(|end| name(table) == *end));
     let mut prefixed =
         others().filter(|table| ends.iter().flatten().any(|end| name(table).ends_with(end)));
-    // A lock on the wrong table would pass its trial, since the tests give many rows the same ID.
+    // An ambiguous name gives no table. A lock on the wrong one could appear to fix the race,
+    // because in tests the rows of many tables have the same ID.
     exact.or_else(|| prefixed.next().filter(|_| prefixed.next().is_none()))
 }

@@ -9,12 +9,14 @@ use rowlock_model::sql_text::{Statement, Token, fold};
 
 use super::statement::{AFTER_WHERE, AGGREGATES, alias_at, value_at};
 
-/// The part of a statement that searches one table.
+/// The parsed `WHERE` condition with which a statement searches one table.
 #[derive(Clone, Debug)]
 pub(super) struct Lookup {
-    /// Conditions on the table's columns that all its rows satisfy.
+    /// The conditions on the table's columns that every matching row satisfies. Parts of the
+    /// `WHERE` clause that are not understood are omitted.
     pub(super) terms: Vec<Term>,
-    /// Whether the statement asks only if there are rows with these terms, and what they contain.
+    /// Whether `terms` alone determine what the statement finds. That requires that the whole
+    /// condition was understood, and that there is no join, grouping or aggregate.
     pub(super) is_exact: bool,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct Term {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Test {
-    /// It equals one of the constants or placeholders at these positions.
+    /// The column equals one of the constants or placeholders at these token positions.
     In(Vec<Range<usize>>),
     Null,
     True,
@@ -63,8 +65,9 @@ pub(crate) fn searched_columns(statement: &Statement<'_>, table: &str) -> Option
 }
 
 impl Lookup {
-    /// Returns `None` unless the statement searches the table in one place. The target of a write does not
-    /// count if a subquery searches it too.
+    /// Parses the condition with which `statement` searches `table`. Returns `None` unless the
+    /// statement searches the table in exactly one place, with a `WHERE` clause. If a write also
+    /// searches its own table in a subquery, the subquery's condition is used.
     pub(super) fn of(statement: &Statement<'_>, table: &str) -> Option<Lookup> {
         let mut positions = mentions(statement, table);
         if positions.len() > 1 && statement.verb().is_write() {
@@ -101,15 +104,20 @@ impl Lookup {
         })
     }
 
-    /// Returns the positions of the value that the lookup requires of a column as it is stored.
+    /// Returns the token positions of the value in a condition `column = value`, if the lookup has
+    /// one. A condition on `lower(column)` or `upper(column)` does not count.
     pub(super) fn value_of(&self, column: &str) -> Option<Range<usize>> {
         let is_plain = |term: &&Term| term.column == column && term.function.is_none();
         self.terms.iter().filter(is_plain).find_map(Term::equality)
     }
 }
 
-/// Returns whether nothing but the table at one position and the `WHERE` at another decides if the
-/// statement finds something. A count can be compared with any limit, so it does not qualify.
+/// Returns whether only one table and one `WHERE` clause decide if the statement finds something.
+/// `table` and `clause` are their token positions. An enclosing `WHERE NOT EXISTS (...)` is
+/// allowed, but joins, grouping and other conditions are not.
+///
+/// An aggregate such as `count(*)` does not qualify either, because the program may compare it with
+/// any limit, not only with zero.
 fn is_whole_question(statement: &Statement<'_>, table: usize, clause: usize) -> bool {
     let end = statement.tokens().len();
     let is_guard = |at: usize| {
@@ -198,7 +206,8 @@ impl Reader<'_> {
         if has_length { end + 3 } else { end }
     }
 
-    /// Returns the constant or the placeholder that a range consists of, apart from a cast.
+    /// If the tokens in `range` are a single constant or placeholder, returns its positions. A
+    /// cast, or an enclosing `lower` or `upper`, is allowed and is not part of the result.
     fn value(&self, range: Range<usize>) -> Option<Range<usize>> {
         let statement = self.statement;
         let start = range.start;

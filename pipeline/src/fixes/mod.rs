@@ -1,9 +1,14 @@
-//! Derives a fix from the check and the act of a finding, and keeps it if the race is then gone.
+//! Derives candidate fixes for a finding, and reports one if the race is gone when the case is
+//! searched again with it. Such a search is called a *trial*.
 //!
-//! `derive` finds the change among the statements of the counterexample (`history`), from the condition
-//! of the check (`lookup`) and the keys of the tables, and `migration` from the table locks of a schema
-//! change. `trial` searches the case with it, on the backend of the finding. The work is bounded by counts,
-//! so the result is as reproducible as that of the finding. Only a scan also limits its time.
+//! `history` collects the statements of the counterexample. `derive` builds the candidates from the
+//! *check*, the read whose result went stale, and the *act*, the write that relied on it. It uses
+//! the check's `WHERE` condition (`lookup`) and the keys of the tables (`keys`). `migration` builds
+//! candidates from the table locks of a schema change instead. `trial` searches the case with each
+//! candidate, on the backend that produced the finding.
+//!
+//! The work is bounded by numbers of states and runs, so the result is as reproducible as the
+//! finding, unless a time limit ends it. A scan sets such a limit.
 
 mod advisory;
 mod derive;
@@ -41,14 +46,15 @@ use crate::run::suite::SelectedCase;
 use crate::run::{Case, Failure, TryFixes};
 use crate::{Exploration, Limits, Violation, supervise};
 
-/// The number of states that the search of one change may have: a constant, and a multiple of the
-/// states of the finding.
+/// The search with one candidate fix may visit `STATES.0 + STATES.1 * n` states, where `n` is the
+/// number of states in the search that found the violation.
 const STATES: (u64, u64) = (50_000, 4);
 
-/// The other violations of a search, and the input of its requests.
+/// The context of the violation to fix: what else its search found, and what its requests sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Surroundings<'a> {
-    /// Its other violations.
+    /// The other violations that the same search found. A fix need not remove those that belong to
+    /// other races.
     pub(crate) others: &'a [Violation],
     /// The values that the requests carry, if the case is a race from a test suite.
     pub(crate) recorded_input: Option<&'a str>,
@@ -62,8 +68,9 @@ impl Checker<'_> {
             TryFixes::AdviceOnly | TryFixes::Auto => !report.result()?.as_expected,
             TryFixes::Always => true,
         };
-        // A row lock or an isolation level could hide one symptom of an advisory lock that has failed, but
-        // that lock would still admit two clients.
+        // No fix is tried if an advisory lock has failed to protect the work. A row lock or a
+        // higher isolation level could hide this one symptom, but two clients could still hold the
+        // advisory lock at once.
         report
             .violation()
             .filter(|found| is_wanted && advice_on_failed_lock(found).is_none())
@@ -85,8 +92,10 @@ impl Checker<'_> {
         }
     }
 
-    /// Adds the fix for the violation in `report` to its [advice](Self::add_advice), if one is wanted.
-    /// `backend` has found it, and the search has `spent` this much of the time in `options`.
+    /// Searches for a verified fix for the violation in `report`, if the options ask for one, and
+    /// stores the result together with the unverified [advice](Self::add_advice). `backend` must be
+    /// the one that found the violation. `spent` is how much of the time limit in `options` has
+    /// already been used.
     pub(crate) fn add_fixes(
         &self,
         backend: &mut dyn Backend,
@@ -96,16 +105,19 @@ impl Checker<'_> {
         spent: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        // Only the author knows the right outcome of a run for review, and no lock makes
-        // a request work on another schema.
+        // No fix is tried for a finding that is only for review, because only the author knows the
+        // correct outcome. Nor is one tried for a request that fails on a migration's new schema,
+        // which no lock can prevent.
         let is_wanted = self.config.fixes != TryFixes::AdviceOnly
             && self
                 .violation_to_fix(report)
                 .is_some_and(|found| !found.is_for_review() && !found.is_due_to_new_schema());
         let explore = &self.config.explore;
-        // Each change would take all episodes of the live mode.
+        // For workers that never exit, each candidate would have to repeat all the random episodes,
+        // which takes too long.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
-        // A merge has the results of programs that it may not be allowed to run.
+        // `rowlock merge` reports the results of programs that ran in shards, and may not be
+        // allowed to run those programs itself.
         let is_forbidden = selected.case.has_programs() && !explore.allow_programs;
         // The statements of a program on SQLite never leave its process, so nothing can rewrite them.
         if !is_wanted || is_live || is_forbidden || selected.case.has_programs_on_sqlite() {
@@ -137,7 +149,8 @@ impl Checker<'_> {
             let finding = (exploration, violation);
             find(selected.case, finding, surroundings, &mut *trials)
         })?;
-        // Every trial fails without a server, which says nothing about the changes.
+        // If the database server has stopped, every candidate has failed for that reason. Report
+        // the server's failure instead of claiming that no fix works.
         if fixes.found.is_empty()
             && let Err(failure) = backend.check_alive()
         {
@@ -152,7 +165,9 @@ impl Checker<'_> {
     }
 }
 
-/// Tries the fix that follows from a violation, and the next one only if that fails.
+/// Derives the candidate fixes for a violation and tries them in order, until one removes the race.
+/// If that one is a lock which causes new errors, such as deadlocks, the remaining candidates are
+/// tried in search of a better one.
 fn find(
     case: &Case,
     (exploration, violation): (&Exploration, &Violation),
@@ -183,14 +198,16 @@ fn find(
     };
     let mut migration = Migration::find(&history, case.database);
     let mut candidates = VecDeque::from(match &mut migration {
-        // A search on a real server neither pauses between table locks nor controls when a timeout expires.
+        // A search on a real server cannot verify a migration's fix, because it can neither pause
+        // between two table locks nor control when a timeout expires.
         Some(_) if exploration.scope.backend.is_real() => Vec::new(),
         Some(migration) => migration.candidates(|sql| trials.query(sql)),
         None => deriver.candidates(),
     });
     while let Some(candidate) = candidates.pop_front() {
         let is_isolation = matches!(candidate.change, Change::Isolation { .. });
-        // A level that needs retries everywhere is no better than a change to one place that needs one.
+        // An earlier candidate already works, although it needs a retry in one place. A higher
+        // isolation level would need retries everywhere, so it cannot be better.
         if (is_isolation && !fixes.found.is_empty())
             || (candidate.adds_transaction() && !trials.can_add_transaction())
         {
@@ -217,10 +234,11 @@ fn find(
             }
             (Err(_), _) => continue,
         };
-        // A duplicate key is the purpose of an index, whereas a deadlock is a flaw of a lock.
+        // A new duplicate key error is the purpose of a unique index, so an index ends the search.
+        // A new deadlock is a drawback of a lock, so the search continues for a better fix.
         let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
         let is_final = fix.new_errors.is_empty() || is_index(&fix) || migration.is_some();
-        // A later test may contradict an index, so a scan keeps the next change in reserve.
+        // The rows of a later test may violate the index, so a scan also looks for a fallback.
         let needs_reserve = is_index(&fix) && !deriver.is_whole_program;
         if is_final {
             fixes.found.retain(is_index);
@@ -235,7 +253,8 @@ fn find(
     fixes
 }
 
-/// Returns the ORMs in which to spell a change.
+/// Returns the ORMs for which the report shows how to write a fix: those on the call stacks of the
+/// violation or, without call stacks, the common ones in the programs' language.
 fn orms(case: &Case, violation: &Violation) -> Vec<Orm> {
     if violation.stacks.is_empty() {
         return common_orms(case).unwrap_or_default().to_vec();

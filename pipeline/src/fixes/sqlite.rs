@@ -1,7 +1,8 @@
 //! Gives unchecked advice for programs on SQLite.
 //!
-//! Their findings have no blame, because the rows that a query has read are not visible. The advice therefore
-//! rests on the tables that the statements name, and is left out if several queries could be the cause.
+//! Rowlock cannot see which rows a query reads inside a program's own SQLite, so these findings
+//! have no blamed statements. The advice is therefore based on the tables that the statements name,
+//! and is omitted if several queries could be the cause.
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::Verb;
@@ -48,8 +49,9 @@ fn is_refused(sent: &Sent<'_>) -> bool {
         if matches!(error.class, ErrorClass::Contention | ErrorClass::Serialization))
 }
 
-/// Returns the advice for a refused statement, if it is a write after a query of the same transaction. SQLite
-/// does not let such a write wait for its lock.
+/// Returns the advice to use `BEGIN IMMEDIATE` if `act`, which failed with "database is locked", is
+/// a write in a transaction that has already run a query. SQLite fails such a write immediately
+/// instead of letting it wait for the lock.
 fn refused_upgrade(history: &History<'_>, act: &Sent<'_>) -> Option<Unchecked> {
     let mut transaction = history.transaction_at(act.session, act.event).into_iter();
     let check = transaction.find(|sent| sent.statement.verb() == Verb::Select)?;
@@ -61,8 +63,11 @@ fn refused_upgrade(history: &History<'_>, act: &Sent<'_>) -> Option<Unchecked> {
     })
 }
 
-/// Returns the advice for a query, if another session has written one of its tables before the act. The act is
-/// the next write to those tables, or else the last write, before the session repeats the query.
+/// Returns advice if the query `check` may have gone stale, because one of its tables was written
+/// before the write that presumably relies on it.
+///
+/// That write is chosen among those that the query's session sends before it repeats the query. It
+/// is the first write to one of the query's tables, or else the last write.
 fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
     if check.statement.verb() != Verb::Select {
         return None;
@@ -91,7 +96,8 @@ fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
         .iter()
         .find(|sent| checked_table(sent).is_some())
         .or(writes.last())?;
-    // A write that matches no row has noticed the change itself.
+    // If the write matched no row, its own condition detected the change, so it did not act on
+    // stale data.
     if !act.has_rows() && !matches!(act.outcome, Some(Outcome::Failed(_))) {
         return None;
     }

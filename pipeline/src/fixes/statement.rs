@@ -1,6 +1,7 @@
 //! Edits the clauses of a statement.
 //!
-//! A mistake here cannot produce a wrong fix, because a server runs whatever is proposed.
+//! A mistake here cannot lead to a wrong fix being reported, because every edited statement is
+//! verified by running it in a new search.
 
 use std::ops::Range;
 
@@ -25,8 +26,8 @@ pub(super) const AFTER_WHERE: [&str; 9] = [
 /// The functions that merge rows.
 pub(super) const AGGREGATES: [&str; 5] = ["count", "sum", "min", "max", "avg"];
 
-/// Returns a name of the catalog in the style of a statement. If that quotes any name, this one is quoted
-/// too, since it may be a reserved word.
+/// Quotes a table or column name if necessary, following the style of the statement `like`. If that
+/// statement quotes any name, this name is quoted too, because it may be a reserved word.
 pub(super) fn quote(name: &str, like: &Statement<'_>) -> String {
     let dialect = like.dialect();
     let has_quotes = like
@@ -62,8 +63,9 @@ pub(super) fn value_at(statement: &Statement<'_>, at: usize) -> Option<Range<usi
     Some(at..end)
 }
 
-/// Returns the tokens without their values, which is what the statements that one place in a
-/// program sends have in common. A list of values counts as one.
+/// Returns the tokens of a statement with each constant or placeholder replaced by `?`, and a list
+/// of values by a single `?`. Statements that one place in a program sends with different values
+/// have the same pattern.
 pub(super) fn pattern<'a>(statement: &Statement<'a>) -> Vec<&'a str> {
     let mut pattern = Vec::new();
     let mut at = 0;
@@ -116,7 +118,8 @@ pub(super) fn is_placeholder(statement: &Statement<'_>, at: usize) -> bool {
         || (statement.is_symbol(at, '$') && value_at(statement, at).is_some())
 }
 
-/// Returns the value at some positions as SQL. A placeholder without an argument stays as it is.
+/// Returns the value at the token positions `value` as a SQL literal. A placeholder is replaced
+/// with its argument from `args`, or stays as it is if there is no such argument.
 pub(super) fn literal(statement: &Statement<'_>, value: Range<usize>, args: &[Value]) -> String {
     let text = statement.text(value.clone());
     let position = match text.strip_prefix('$') {
@@ -144,8 +147,9 @@ fn splice(statement: &Statement<'_>, replaced: Range<usize>, new: &str) -> Strin
     format!("{} {new}{}", &sql[..start], &sql[end..])
 }
 
-/// Returns the batch that starts with `first`, with `added` after the statements that begin its
-/// transaction and make its settings.
+/// Returns the text of the multi-statement batch that starts with `first`, with the statements
+/// `added` inserted after its leading `BEGIN` and `SET` statements. Returns `None` if the batch has
+/// no other statement.
 pub(super) fn with_prologue(first: &Statement<'_>, added: &[String]) -> Option<String> {
     let sql = first.source();
     let mut parts = Statement::batch(sql, first.dialect());
@@ -206,7 +210,8 @@ pub(super) fn with_lock(statement: &Statement<'_>, clause: &str) -> String {
 }
 
 /// Returns the statement in a form that locks its rows in the order of `key`, a unique column of
-/// its table. Returns `None` if it locks none, or if the order may decide which ones.
+/// its table. Returns `None` if the statement locks no rows, or if it has a `LIMIT` or `OFFSET`,
+/// because another order would then select other rows.
 pub(super) fn with_order(statement: &Statement<'_>, key: &str) -> Option<String> {
     if has(statement, &["limit", "fetch", "offset"]) {
         return None;
@@ -235,8 +240,10 @@ pub(super) fn with_order(statement: &Statement<'_>, key: &str) -> Option<String>
     with_ordered_subquery(statement, key)
 }
 
-/// PostgreSQL has no `ORDER BY` in `UPDATE` and `DELETE`, so a subquery takes the locks. As an
-/// array, it runs to its end before the first row is changed, whatever the plan.
+/// Rewrites a PostgreSQL `UPDATE` or `DELETE` so that it locks its rows in the order of `key`.
+/// These statements have no `ORDER BY`, so an ordered `FOR UPDATE` subquery takes the locks.
+/// Wrapping it in `ARRAY(...)` makes it run to completion before the first row is changed, whatever
+/// the query plan.
 fn with_ordered_subquery(statement: &Statement<'_>, key: &str) -> Option<String> {
     let table = statement.table_position()?;
     let end = statement.tokens().len();

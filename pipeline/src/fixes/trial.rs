@@ -1,4 +1,5 @@
-//! Searches a case with a change, and decides whether that is a fix.
+//! Verifies a candidate fix by searching the case again with the change applied. Such a search is
+//! called a *trial*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +34,12 @@ impl Rewriter for Rules {
             .rewrite(step, sql, args, self.dialect)
     }
 
-    /// A process that fails because of a new transient error counts as crashed. The change is then still
-    /// a remedy if the data is right, and is reported with the error that the program must handle.
+    /// Returns whether a program may exit unsuccessfully after `error` without that being a
+    /// violation. It may if the candidate fix caused the error, and an application could retry or
+    /// handle it, as with a deadlock.
+    ///
+    /// The process then counts as crashed. If the data is still correct, the fix is reported
+    /// together with the error that the program must handle.
     fn excuses(&self, error: &DbError) -> bool {
         self.candidate.is_some()
             && is_transient(error.class)
@@ -42,43 +47,52 @@ impl Rewriter for Rules {
     }
 }
 
-/// Why a change is no fix.
+/// Why a candidate fix was rejected.
 pub(super) enum Rejection {
-    /// A limit has kept its trial from being as thorough as the search of the finding.
+    /// A limit kept the search with the candidate from being as thorough as the search that found
+    /// the violation.
     CutShort,
-    /// Its trial has found this violation.
+    /// The search with the candidate found this violation.
     Violated(Box<Violation>),
-    /// It cannot run, raises an error that no code should expect, or changes the serial outcomes.
+    /// The case cannot run with the candidate, the candidate causes an error that an application
+    /// cannot be expected to handle, or it changes the outcomes of running the processes one after
+    /// another.
     Harmful,
 }
 
 /// The result of the searches with one change.
 struct Searched {
-    /// The result without the tolerated findings.
+    /// The result of the search, without the findings of other races that the fix may leave.
     found: Exploration,
-    /// The new errors.
+    /// The database errors that do not occur without the change.
     errors: Errors,
     /// The description of a violation that the change leaves, even if that is tolerated.
     remaining: Option<String>,
 }
 
-/// What all trials for one violation have in common.
+/// Tries the candidate fixes for one violation, and holds the results without any change that they
+/// are compared with.
 pub(super) struct Trier<'a> {
-    /// The search that has found it.
+    /// The result of the search that found the violation.
     exploration: &'a Exploration,
-    /// The serial outcomes without any change.
+    /// The outcomes of running the processes one after another, without any change.
     pub(super) serial: SerialOutcomes,
     /// The errors that occur without any change.
     known: Errors,
-    /// Whether a deadlock counts as a new error even if the case has the check `no deadlock`.
+    /// Whether a deadlock that a candidate causes is treated as an error to retry, instead of as a
+    /// violation of the built-in check `no deadlock`. It is set unless the case deadlocks without
+    /// any change.
     excuses_deadlocks: bool,
     /// The findings of the case's other races, which may remain.
     tolerated: Vec<Finding>,
 }
 
 impl<'t> Trier<'t> {
-    /// Runs the serial orders of a case that has the `others` too. Returns `None` if no change could be
-    /// compared with them.
+    /// Runs the processes of the unchanged case one after another, to learn the outcomes that a fix
+    /// must preserve. `others` are the other violations that the search found.
+    ///
+    /// Returns `None` if those outcomes cannot be determined completely, for example because there
+    /// are too many orders. No fix can then be verified.
     pub(super) fn new(
         trials: &mut dyn Trials,
         (exploration, violation): (&'t Exploration, &Violation),
@@ -108,7 +122,8 @@ impl<'t> Trier<'t> {
         trier.serial.are_comparable().then_some(trier)
     }
 
-    /// Returns a trial that tolerates no finding.
+    /// Returns the trial of `case` with `candidate` applied, or of the unchanged case if it is
+    /// `None`. Its list of tolerated findings is empty.
     fn trial<'a>(&self, case: &Case, candidate: Option<&'a Candidate>) -> Trial<'a> {
         let mut case = case.clone();
         case.guarantees
@@ -128,7 +143,10 @@ impl<'t> Trier<'t> {
             }
         }
         let mut known = self.known.clone();
-        // The migration may give up, but a request that is a program must not fail in the same way.
+        // With `NOWAIT` or a timeout, the migration is expected to fail with a lock error. Removing
+        // that error from the known ones lets a program exit with it. This is done only if the
+        // migration is the sole program, because a request must not be allowed to fail in the same
+        // way.
         let programs = case
             .processes
             .iter()
@@ -177,8 +195,11 @@ impl<'t> Trier<'t> {
         violation.finding.as_ref().is_some_and(is_covered)
     }
 
-    /// Searches the case with a change, unless it cannot run. A search does not tell which findings it has
-    /// tolerated, so the first one tolerates none.
+    /// Searches the case with `candidate` applied. Returns `None` if the search cannot run.
+    ///
+    /// A search does not report the findings that it was told to tolerate, but the report must
+    /// mention a race that remains. The first search therefore tolerates nothing. If it finds only
+    /// other races, a second search tolerates those.
     fn search(&self, trials: &mut dyn Trials, candidate: &Candidate) -> Option<Searched> {
         let mut trial = self.trial(trials.case(), Some(candidate));
         let (mut found, mut errors) = trials.search(&trial)?;
@@ -204,8 +225,9 @@ impl<'t> Trier<'t> {
         })
     }
 
-    /// Returns whether a search has had as many delays as the finding needs. The levels beyond the first
-    /// are searched only while that is cheap.
+    /// Returns whether the search with a candidate fix, `found`, allowed as many delays (such as
+    /// pauses of a program) per run as the search that found the violation. A search tries more
+    /// than one delay only while that is cheap, so it may have stopped too early to verify the fix.
     fn has_enough_delays(&self, found: &Exploration) -> bool {
         let needed = self.exploration.scope.delays.map_or(0, |level| level.count);
         let level = found.scope.delays;
@@ -227,7 +249,8 @@ impl<'t> Trier<'t> {
             return Err(Rejection::Violated(Box::new(violation.clone())));
         }
         match found.verdict {
-            // An event that only the race has caused disappears with it.
+            // `NoEvent` means that an event which a property counts never occurred. That is
+            // acceptable here, because the event may have occurred only as a result of the race.
             Verdict::Holds | Verdict::Vacuous(VacuousReason::NoEvent(_)) => {
                 if !self.has_enough_delays(&found) {
                     return Err(Rejection::CutShort);
@@ -240,13 +263,17 @@ impl<'t> Trier<'t> {
         let keeps_outcomes = serial
             .is_some_and(|(outcomes, errors)| errors.is_empty() && self.serial.equal(&outcomes));
         let raises_errors = !errors.is_empty();
-        // That error only follows another one.
+        // "Transaction is aborted" is only the consequence of an earlier error, so it is not
+        // reported. If it is the only new error, its cause is unknown and the candidate is
+        // rejected.
         errors.retain(|_, class| *class != ErrorClass::TransactionAborted);
         let is_explained = !raises_errors || !errors.is_empty();
         if !is_explained || !keeps_outcomes {
             return Err(Rejection::Harmful);
         }
-        // A trial does not count an error that follows a timeout, or that the counterexample has too.
+        // A migration with `NOWAIT` or a timeout can always fail with its lock error, so the fix
+        // must mention it. The search may not have counted it as new, because it ignores errors
+        // that follow a timeout or that the counterexample has too.
         if let Some(code) = candidate.change.lock_error() {
             errors.insert(code.into(), ErrorClass::Contention);
         }
@@ -266,11 +293,14 @@ impl<'t> Trier<'t> {
     }
 }
 
-/// Returns the findings that the fix of `own` may leave. A trial does not look for checks, so the other
-/// races are known by their findings, and none of those may cover the one to be fixed.
+/// Returns the findings that may remain after the violation `own` is fixed, because they belong to
+/// other races among `others`. The search with a candidate fix does not determine which statements
+/// cause a violation, so the other races can be recognized only by their findings. None of the
+/// returned findings includes the one to be fixed.
 ///
-/// Two checks of one table are one race if they go wrong in the same way. A change that left one of them
-/// would remove only a part of what was reported, such as a second mail but not the second success.
+/// Two violations count as the same race if their stale reads are of the same table and the same
+/// thing goes wrong in both. A fix must then remove both. Otherwise it could remove only part of
+/// the reported problem, such as a duplicate email but not the duplicate success response.
 fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
     let Some(finding) = &own.finding else {
         return Vec::new();
@@ -284,7 +314,9 @@ fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
         })
     };
     let mut all = Vec::from_iter(others.iter().filter_map(of_other_race));
-    // A race is reported by its worst run, but has milder ones, and can coincide with a third.
+    // Each race is reported by its worst run, but its other runs can have milder findings, or
+    // combine it with yet another race. So also tolerate wrong data or a wrong response that
+    // affects only the subjects of the other races.
     let subjects = all.iter().flat_map(|other| &other.subjects);
     let subjects = BTreeSet::from_iter(subjects.filter(|s| !finding.subjects.contains(s)).cloned());
     if !subjects.is_empty() {
@@ -307,13 +339,19 @@ fn shares_checked_table(own: &Violation, other: &Violation) -> bool {
     })
 }
 
-/// Returns whether `other` has one of the things that are wrong in `finding`.
+/// Returns whether something that is wrong in `finding`, such as a column or the response status,
+/// is also wrong in `other`. The text of a response does not count if `finding` also has wrong data
+/// or an error.
 fn has_part_of(other: &Finding, finding: &Finding) -> bool {
     telling_subjects(finding).any(|subject| other.includes(subject))
 }
 
-/// Returns whether `other` belongs to another race than `finding`, if their checks are unknown. One that
-/// shares a table or another subject with it is probably the same race, unless its data is right.
+/// Guesses whether `other` belongs to a different race than `finding`, for use when the statements
+/// that cause them are unknown.
+///
+/// Findings that share a table or another subject are assumed to be the same race. The exception is
+/// an `other` that is only an unhandled error with correct data, unless `finding` is an unhandled
+/// error with wrong data.
 fn is_unrelated(finding: &Finding, other: &Finding) -> bool {
     let tables = other.tables();
     let is_related = finding.covers(other)

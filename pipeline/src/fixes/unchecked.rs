@@ -1,4 +1,5 @@
-//! Says what needs protection, for a finding that has no checked fix.
+//! Derives the advice that is shown if a finding has no verified fix. The advice says what the code
+//! must achieve, and is not verified by a search.
 
 use rowlock_model::blame::BlameKind;
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
@@ -13,7 +14,9 @@ use super::lookup::Lookup;
 use super::migration::{Migration, names_any};
 use super::statement::{is_row_query, literal};
 
-/// Returns the advice for the migration of a violation, or else for its first check and act, if it has any.
+/// Returns the unverified advice for a violation. It concerns the migration if one is involved, and
+/// otherwise the first pair of blamed statements: the stale read (`check`) and the write that
+/// relied on it (`act`). Returns `None` if there is neither.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
     if let Some(advice) = rejected_schema_change(history, dialect) {
         return Some(advice);
@@ -35,7 +38,8 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         return None;
     }
     let table = blame.check.table.clone();
-    // A migration that copies the checked rows has no branch for a row that it finds.
+    // A migration that copies the rows it has read to another table does not branch on whether a
+    // row exists. The advice to handle a duplicate key like a found row would not apply to it.
     let changes_schema = |sent: &Sent<'_>| sent.statement.has_schema_change();
     let is_copy = table.as_deref().is_some_and(|name| {
         act.reads(name)
@@ -46,7 +50,9 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     }) && history.before(act).any(changes_schema);
     let is_duplicate = !is_copy
         && matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
-    // A key that follows from a count or from the last row belongs to a different row of the other process.
+    // If the read returned data, such as a count or the last row, the duplicate key was probably
+    // computed from it. The other process's row is then a different one with the same key, so the
+    // code must retry instead of treating the row as already present.
     let tests_existence =
         check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
     let is_computed = check.has_rows() && !tests_existence;
@@ -158,7 +164,8 @@ fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unc
     })
 }
 
-/// Returns the advice for a transaction whose read lock SQLite has refused to upgrade.
+/// Returns the advice to use `BEGIN IMMEDIATE` if the violation is due to a SQLite transaction that
+/// began with a read, and then could not get the write lock.
 fn refused_upgrade(history: &History<'_>) -> Option<Unchecked> {
     let cause = &history.violation.trace.as_deref()?.cause;
     let (Some(Pattern::LockUpgrade), [Fact::NotUpgraded { read, write, .. }, ..]) =

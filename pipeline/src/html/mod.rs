@@ -230,7 +230,8 @@ impl HtmlReport {
 }
 
 impl Draft {
-    /// Rejects a path such as the first of `--html *.toml`, where the file name was forgotten.
+    /// Rejects a report path with the extension of an input file. With `--html *.toml`, where the
+    /// report's name was forgotten, the first scenario would otherwise be overwritten.
     fn refuse_input_file(&self) -> Result<(), Failure> {
         match self.path.extension().and_then(|text| text.to_str()) {
             Some("toml" | "spec" | "schedule" | "sql") => Err(Failure::Usage(format!(
@@ -246,7 +247,8 @@ impl Draft {
             .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
     }
 
-    /// Saves the results so far with an error, so that they are not mistaken for all results.
+    /// Saves the results so far, with an added error that says that the report is incomplete. Does
+    /// nothing if the path is a stream, such as a pipe.
     fn save_unfinished(&self) -> Result<(), Failure> {
         if file::is_stream(&self.path) {
             return Ok(());

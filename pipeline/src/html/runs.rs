@@ -118,7 +118,8 @@ fn from_replay(item: &ReplayItem<'_>, replay: &Replay, trace: Option<Trace>) -> 
     for (at, step) in replay.steps.iter().enumerate() {
         let (events, is_marked) = match item.script {
             ReplaySource::Pinned(..) => (&step.events[..], false),
-            // The file has an event of its own for each session that resumes.
+            // A schedule file lists the resumption of each unblocked session as a separate step, so
+            // only the first event belongs to this one.
             ReplaySource::File(file) => (&step.events[..1], file.relevant_events.contains(&at)),
         };
         run.steps.push(Step {

@@ -141,13 +141,16 @@ struct LockList {
 }
 
 impl LockList {
-    /// Adds the locks of one statement: those that it `committed` with, and those that it left.
+    /// Updates the list after one statement. `committed` has the locks that were released by a
+    /// commit during the statement. `before` and `after` are the server's states around the
+    /// statement, and `after` has the locks that are still held.
     fn update(&mut self, committed: Vec<LockEntry>, before: &ServerState, after: &ServerState) {
         for lock in &mut self.locks {
             lock.is_released = true;
         }
         for entry in committed {
-            // The positions of index records are those at the commit, which neither state shows.
+            // These locks refer to index records by their positions at the commit, which neither
+            // state shows. Their intervals therefore cannot be described.
             let covers = first_column(&entry, before);
             self.insert(entry, covers, true);
         }
@@ -161,7 +164,7 @@ impl LockList {
     }
 
     fn insert(&mut self, mut entry: LockEntry, covers: Option<String>, is_released: bool) {
-        // The setup may have left a prepared transaction.
+        // A lock without a session belongs to a prepared transaction that the setup left behind.
         if entry.session.is_none() {
             return;
         }

@@ -1,4 +1,5 @@
-//! Creates the harnesses that run schedules, on the simulator or on a live server.
+//! Creates the harnesses that run schedules. A harness resets a database and executes the steps of
+//! a schedule on it, either on the simulator or on a real server.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,8 +111,11 @@ impl<'a> HarnessCache<'a> {
         Ok(Some((harness, found.unwrap_or(wanted))))
     }
 
-    /// Chooses the harness for a schedule. The schedule's version decides only if the target leaves
-    /// the version open, and a real server of that version is installed.
+    /// Returns the key in `open` of the harness for a schedule. The key is a server version, or
+    /// `None` for the server that the target itself selects.
+    ///
+    /// On a real server, the schedule's version is used only if the target names no version and a
+    /// server of that version is installed.
     fn key(&mut self, item: &ReplayItem<'_>) -> Option<ServerVersion> {
         let wanted = item.version;
         match self.target {

@@ -61,7 +61,8 @@ pub enum ReplayEvent<'a> {
     Replayed(&'a ReplayReport),
     /// A schedule has run on the simulator and on the server.
     Mirrored(&'a MirrorReport),
-    /// The order of a schedule could not be forced, so its processes ran freely.
+    /// The order of a schedule could not be forced on the server, so its processes were run several
+    /// times without controlling their order.
     Unforced(&'a UnforcedReport),
     /// A schedule did not run, because it requires another version of the server.
     Skipped,

@@ -13,8 +13,9 @@ use super::{OnEvent, ReplayEvent, ReplayOptions, report_replay_error};
 use crate::input;
 use crate::run::{Case, Failure, Scenario};
 
-/// Runs the processes of `item` freely if `error` says that its order cannot be forced, and
-/// otherwise reports the error.
+/// Handles an error from replaying `item`. If the error says that the schedule's order cannot be
+/// forced on the server, runs the processes several times without controlling their order, and
+/// reports whether the result recurred. Reports any other error as it is.
 pub(super) fn handle(
     harness: &mut dyn Harness,
     item: &ReplayItem<'_>,

@@ -51,7 +51,8 @@ pub(crate) struct Checker<'a> {
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
     pub(crate) servers: real::Servers,
-    /// Receives the report of a case that lacks only its fixes, before they are searched for.
+    /// A callback that receives the report of a case just before the search for fixes starts, so
+    /// that the violation can be shown without waiting for that search.
     pub(crate) on_finding: &'a dyn Fn(&CaseReport) -> Result<(), Failure>,
     /// Whether a counterexample is shown even if the file expects it.
     shows_expected: bool,
@@ -85,8 +86,11 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Does what remains after the search of a case. A failure becomes a problem of the case, so
-    /// that a missing server neither hides the verdict nor stops the other cases.
+    /// Completes the report of a case from its search on the simulator, or searches it on a real
+    /// server if it needs one. This includes the confirmation, the pinned schedules and the fixes.
+    ///
+    /// A failure is recorded as a problem of the case, so that a missing server neither hides the
+    /// verdict nor stops the other cases.
     pub(crate) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
@@ -103,7 +107,9 @@ impl<'a> Checker<'a> {
         report
     }
 
-    /// Adds the outcome of a search on the simulator that took `elapsed`, and does what follows it.
+    /// Adds the outcome of a search on the simulator that took `elapsed` to `report`. Then
+    /// cross-checks or confirms it on a real server if that is wanted, runs the pinned schedules,
+    /// and tries fixes.
     pub(super) fn add_simulated(
         &mut self,
         selected: &SelectedCase<'_>,
@@ -111,7 +117,8 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        // Replays and fixes need the clock advance that the search may have added.
+        // The search may have raised the bound on clock advances by itself. Replays and fixes need
+        // the same bound.
         let mut case = selected.case.clone();
         if let CaseOutcome::Done(found, _) = &attempt.outcome {
             case.bounds.clock = case.bounds.clock.max(found.bounds.clock);
@@ -167,7 +174,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Adds what a real server says about the violation in `report`, whose search has `spent` this time.
+    /// Reruns the violation in `report` on a real server if the options ask for that, and adds the
+    /// result to `report`. `spent` is how much of the time limit the search has used.
     pub(crate) fn add_confirmation(
         &mut self,
         backend: &mut dyn Backend,
@@ -192,7 +200,7 @@ impl<'a> Checker<'a> {
     ) -> Result<(), Failure> {
         let limits = &self.config.explore.limits;
         let elapsed_ms = elapsed.as_millis() as u64;
-        // They run only on the simulator.
+        // Pinned schedules run only on the simulator.
         if self.config.needs_real(selected.case) {
             return Ok(());
         }
@@ -384,8 +392,10 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Makes a search of programs with real clocks incomplete where it would hold. Its violations stand.
-/// Returns the advice that goes with a new verdict.
+/// Changes the verdict of a search from `holds` to `incomplete`, because the programs ran on real
+/// clocks and so their timers were not explored. Any violations are kept.
+///
+/// Returns a hint for the user if the verdict has changed and there is no violation.
 fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     if found.verdict_without_violations() != Verdict::Holds {
         return None;
@@ -404,7 +414,8 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     advice
 }
 
-/// Has the secrets in the counterexamples of a case, and in its setup, masked in all output.
+/// Registers the secrets in the counterexamples of a case and in its setup, so that they are masked
+/// in all output.
 pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
     violations.extend(exploration.violations());
@@ -453,9 +464,9 @@ fn add_failure(report: &mut CaseReport, failure: Failure) {
     }
 }
 
-/// Returns whether a result meets the expectation. A random search cannot be exhaustive, so it
-/// satisfies `holds` if it finds no violation. A finding that does not fail leaves that to the rest of
-/// the search.
+/// Returns whether a result meets the file's expectation. A random search cannot be exhaustive, so
+/// it satisfies `holds` if it finds no violation. If `fail_on` tolerates all findings, the
+/// expectation `holds` is compared with the verdict that the search has without them.
 fn meets_expectation(expected: &Expectation, found: &Exploration, fail_on: FailOn) -> bool {
     match (expected, &found.verdict) {
         (Expectation::Holds, _) => {

@@ -25,8 +25,9 @@ use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
 use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
 
-/// The time limit of a search that has moved to a server, or that runs programs on SQLite, unless the user has set one. The number of
-/// orders can be far too large to wait for, and the user has not chosen this kind of search.
+/// The time limit of a search that has fallen back to a real server, or that runs programs on
+/// SQLite, unless the user has set one. Such a search can have far too many orders to wait for, and
+/// the user has not chosen it explicitly.
 pub(super) const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The maximum width of the simulator's error in a note.
@@ -109,10 +110,12 @@ impl Checker<'_> {
             && self.may_search_again(case)
     }
 
-    /// Checks a case on a temporary server, and completes `report`. `reason` says why the
-    /// simulator is of no use. What a server cannot explore is left out, and a search without a
-    /// finding is then incomplete. `simulated` is the scope of the search on the simulator, if that
-    /// has finished.
+    /// Searches a case on a temporary server instead of the simulator, and completes `report`.
+    /// `reason` says why the simulator's result cannot be used. `simulated` is the scope of the
+    /// search on the simulator, if that search finished.
+    ///
+    /// Features that a real server cannot explore, such as clock advances, are removed from the
+    /// case. If there are any, a search that finds nothing is `incomplete`.
     ///
     /// # Errors
     /// Fails without changing `report` if the server is missing or cannot run the case either.
@@ -128,7 +131,9 @@ impl Checker<'_> {
         let target = temporary_target(&case)?;
         let level = simulated.and_then(|scope| scope.delays);
         let omits_delays = case.has_programs() && needs_delays(case.bounds.delays, level);
-        // A search that the simulator has finished has already added the default advance if it needs one.
+        // By default, a case gets a clock advance if its code compares a time with the clock. If
+        // the simulator finished its search, it has already decided that. Otherwise, assume that
+        // any step that reads the clock needs one.
         if case.has_default_clock && simulated.is_none() && has_step_with_clock(&case) {
             case.bounds.clock = 1;
         }
@@ -226,7 +231,8 @@ fn describe(attempt: &Attempt) -> Option<String> {
     let (diagnostic, lead, lines) = match &attempt.outcome {
         _ if attempt.rejected == Rejected::Nothing => return None,
         CaseOutcome::Done(..) => return None,
-        // The second line is the first item of a list.
+        // The title of this error can end with a list. Its second line is the first item, which is
+        // included.
         CaseOutcome::Unsupported(diagnostic) => (diagnostic, "", 2),
         CaseOutcome::Invalid(diagnostic) => (diagnostic, "on the simulator, ", 1),
         CaseOutcome::Internal(diagnostic) => (diagnostic, "a bug stopped the simulator: ", 1),
@@ -238,36 +244,44 @@ fn describe(attempt: &Attempt) -> Option<String> {
     Some(format!("{lead}{line}"))
 }
 
-/// Adds to the simulator's error why a server was of no help.
+/// Adds to the simulator's error the reason, `obstacle`, why a real server could not check the case
+/// either. `is_unsupported` is whether the simulator reported the SQL as unsupported, rather than
+/// as invalid.
 fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failure) {
     let help = match obstacle {
-        // Most such errors are mistakes in the SQL, which installing a server would not mend.
+        // SQL that the simulator considers invalid usually is invalid, so the user is not told to
+        // install a server.
         Failure::Environment(_) if !is_unsupported => return,
         Failure::Environment(cause) => format!("a real server would take over, but {cause}"),
-        // Both errors would end with the output of a program, and the server's is the one to trust.
+        // Both errors would end with the output of a program. Show only the real server's error,
+        // which is the more reliable one.
         cause if !is_unsupported && diagnostic.span.is_none() => {
             diagnostic.title = cause.to_string();
             return;
         }
         cause => format!("a real server cannot run it either: {cause}"),
     };
-    // The help for unsupported SQL is to try a server.
+    // The existing help for unsupported SQL suggests a real server, which has just failed, so it is
+    // replaced.
     diagnostic.help = Some(match diagnostic.help.take().filter(|_| !is_unsupported) {
         Some(earlier) => format!("{earlier}\n{help}"),
         None => help,
     });
 }
 
-/// Returns whether a pass of programs must cover delays, given the `bound` on them that the user has set.
-/// The default delay counts, since it lets a lease expire, unless the simulator has finished at a `level`
-/// which shows that the programs notice none.
+/// Returns whether a search of programs must explore delays, such as a pause during which a lease
+/// expires, before it may report `holds`. `bound` is the user's limit on delays, or `None` for the
+/// default of one.
+///
+/// Delays are not needed if the user has set the limit to 0, or if the simulator finished its
+/// search at a `level` which shows that no delay can affect the programs.
 fn needs_delays(bound: Option<u32>, level: Option<DelayLevel>) -> bool {
     let is_unnoticed = level.is_some_and(|level| level.count == 0 && level.is_exhaustive);
     bound != Some(0) && !is_unnoticed
 }
 
-/// Returns whether the SQL of a step reads the clock. Only the simulator could tell whether that time is
-/// compared or just stored.
+/// Returns whether the SQL of some step reads the clock, as with `now()`. It may only store that
+/// time instead of comparing it, but only the simulator could determine that.
 fn has_step_with_clock(case: &Case) -> bool {
     let steps = case.processes.iter().flat_map(Process::steps);
     steps
@@ -297,7 +311,7 @@ fn leave_out(case: &mut Case, has_delays: bool, config: &CheckOptions) -> Vec<St
         ),
         (
             "preemption inside statements",
-            // The violation that the file expects may need one.
+            // The violation that the file expects may need a switch in the middle of a statement.
             options.granularity == Some(Granularity::Row)
                 || matches!(case.expect, Expectation::Violated(_)),
         ),

@@ -8,7 +8,9 @@ use super::Case;
 use super::suite::SelectedCase;
 use crate::{Event, Violation};
 
-/// Gives each event that ran a step of the file the line of its SQL as its stack.
+/// For each event of a counterexample that ran a step of the scenario file, records the line of
+/// that step's SQL as the event's call stack. Reports can then point to it like a program's source
+/// line.
 pub(super) fn add_step_lines(selected: &SelectedCase<'_>, violation: &mut Violation) {
     let source = &selected.scenario.source;
     for (at, event) in violation.schedule.events.iter().enumerate() {

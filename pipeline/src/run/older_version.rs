@@ -19,7 +19,9 @@ const NEWEST: ServerVersion = ServerVersion::MySql(MySqlVersion::V9_7);
 const PREVIOUS: ServerVersion = ServerVersion::MySql(MySqlVersion::V8_4);
 
 impl Checker<'_> {
-    /// Like [`add_attempt`](Self::add_attempt), but with the previous version if that gets further.
+    /// Like [`add_attempt`](Self::add_attempt), but if MySQL 9.7 rejected the SQL of a case that
+    /// names no version, first searches the case again on MySQL 8.4. That result is used unless it
+    /// is the same error.
     pub(super) fn add_attempt_or_older(
         &mut self,
         selected: &SelectedCase<'_>,
@@ -58,12 +60,14 @@ impl Checker<'_> {
 
     /// Returns whether this process may run another search of a case.
     pub(super) fn may_search_again(&self, case: &Case) -> bool {
-        // A merge has the results of programs that it may not be allowed to run.
+        // `rowlock merge` reports the results of programs that ran in shards, and may not be
+        // allowed to run those programs itself.
         (self.config.explore.allow_programs || !case.has_programs()) && !supervise::is_interrupted()
     }
 }
 
-/// Says in the outcome on the previous version why that version was used.
+/// Adds to the outcome of a search on MySQL 8.4 a note that this version was used because MySQL 9.7
+/// failed with `rejection`.
 fn explain(outcome: &mut CaseOutcome, rejection: &Diagnostic) {
     let error = rejection.title.lines().next().unwrap_or_default();
     let text = format!("checked on {PREVIOUS}, because {NEWEST} cannot run the case: {error}");

@@ -25,8 +25,9 @@ pub struct CheckOptions {
     /// Whether to rerun the simulator's counterexamples on a real server: the built-in SQLite, a
     /// temporary server of the case's database, or `ROWLOCK_POSTGRES_URL` if that is set.
     pub confirm: bool,
-    /// Whether a case with programs is `incomplete` instead of `holds` if this system cannot supervise
-    /// them, unless the user has turned the supervisor off.
+    /// Whether a case with programs is `incomplete` instead of `holds` if this system cannot run
+    /// them under the supervisor, which controls their clocks and timers. This has no effect if the
+    /// user has turned the supervisor off.
     pub requires_supervisor: bool,
     /// The findings for which fixes are tried.
     pub fixes: TryFixes,
@@ -70,13 +71,15 @@ impl CheckOptions {
         }
     }
 
-    /// Returns whether the search of a case must go on after a violation, which may be accepted.
+    /// Returns whether the search of a case must continue after a violation. That is necessary if
+    /// the baseline might accept the violation, which could otherwise hide another one.
     pub(crate) fn keeps_going(&self, case: &ScenarioCase) -> bool {
         case.expect == Expectation::Holds && self.policy.may_accept_violation(&route::of_case(case))
     }
 
-    /// Removes the accepted findings from the result of a case, and returns them. A case whose file
-    /// expects anything but `holds` is compared with that alone.
+    /// Removes the findings that the baseline accepts from the result of a case, and returns them.
+    /// If the file expects any verdict other than `holds`, the baseline does not apply and nothing
+    /// is removed.
     pub(crate) fn take_accepted(
         &self,
         case: &ScenarioCase,
@@ -117,18 +120,19 @@ pub enum RealServer {
     Never,
 }
 
-/// The findings of a simulator for which [`fixes`](super::CaseReport::fixes) are tried. Each change
-/// takes another search.
+/// Selects the findings for which [`fixes`](super::CaseReport::fixes) are tried. Each candidate fix
+/// requires another search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TryFixes {
-    /// None of them.
+    /// No fix is tried, and no advice is given.
     #[default]
     Never,
-    /// None of them, but those that the file does not expect get unchecked advice, which takes no runs.
+    /// No fix is tried. Findings that the file does not expect get unverified advice, which needs
+    /// no further runs.
     AdviceOnly,
-    /// Those that the file does not expect.
+    /// Fixes are tried for the findings that the file does not expect.
     Auto,
-    /// All of them.
+    /// Fixes are tried for all findings, including those that the file expects.
     Always,
 }
 
@@ -136,12 +140,13 @@ pub enum TryFixes {
 /// [`CheckOptions::write_schedules`], their schedules are saved in the temporary directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplayHints {
-    /// None of them.
+    /// No counterexample gets a hint.
     #[default]
     Never,
-    /// Those of cases that did not succeed, and all if only one file is checked.
+    /// The counterexamples of cases that did not succeed get a hint. If only one file is checked,
+    /// all do.
     Relevant,
-    /// All of them.
+    /// Every counterexample gets a hint.
     Always,
 }
 
@@ -153,8 +158,8 @@ pub trait Observer: Sync {
     /// Is called before an operation that can be slow and reports no progress.
     fn announce(&self, _activity: &str) {}
 
-    /// Is called with the reason why a check will take much longer than the user expects. Unlike
-    /// progress, it also belongs in a log.
+    /// Is called with the reason why a check will take much longer than the user expects. Unlike a
+    /// progress update, this notice should also be shown if the output goes to a log.
     fn notify(&self, _notice: &str) {}
 
     /// Is called after each case, or in a shard after each task.

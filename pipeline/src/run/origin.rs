@@ -16,14 +16,15 @@ pub enum Origin {
     RustTest,
 }
 
-/// Returns the phrase for a user of `rowlock run`, who has no scenario file.
+/// Returns the words with which a hint refers to `setting` for a user of `rowlock run`, who passes
+/// options instead of writing a scenario file.
 fn flag_phrase(setting: Setting) -> &'static str {
     match setting {
         Setting::DelayBound => "`--delays`",
         Setting::MaxDelay => "`--max-delay`",
         Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
         Setting::MayFail => "add `--may-fail`",
-        // These concern the steps of a file.
+        // These settings apply only to the SQL steps of a scenario file, so they have no option.
         Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
             setting.file_phrase()
         }
@@ -36,14 +37,15 @@ fn flag_phrase(setting: Setting) -> &'static str {
     }
 }
 
-/// Returns the phrase for a user of the crate `rowlock`.
+/// Returns the words with which a hint refers to `setting` for a user of the crate `rowlock`, who
+/// calls builder methods.
 fn method_phrase(setting: Setting) -> &'static str {
     match setting {
         Setting::DelayBound => "`.delays(N)`",
         Setting::MaxDelay => "`.max_delay(DURATION)`",
         Setting::NoContention => "if this is intended, add `.allow_no_contention()`",
         Setting::MayFail => "add `.may_fail()`",
-        // These concern the steps of a file.
+        // These settings apply only to the SQL steps of a scenario file, so they have no method.
         Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
             setting.file_phrase()
         }
@@ -57,7 +59,8 @@ fn method_phrase(setting: Setting) -> &'static str {
     }
 }
 
-/// Returns the sentences of `notes`, which name the settings in the way of `origin`.
+/// Renders `notes` as sentences. Depending on `origin`, a note refers to a setting as a key of the
+/// scenario file, as a command-line option or as a Rust method.
 pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     let phrase = match origin {
         Origin::Files => Setting::file_phrase,
@@ -67,7 +70,8 @@ pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     notes.iter().map(|note| note.render(phrase)).collect()
 }
 
-/// Adds to the error of a case with programs that it has no setup, unless there is better advice.
+/// If a case has programs but no setup, adds to `error` the help that its tables may have to be
+/// created. Any existing help is kept instead.
 pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) -> Diagnostic {
     if case.has_programs() && case.setup.is_none() && case.setup_steps.is_empty() {
         let means = match origin {

@@ -17,14 +17,16 @@ use crate::run::{Case, CheckOptions, Failure, Observer};
 use crate::simulation::permission::refuse_programs;
 use crate::supervise;
 
-/// Chooses the server that Rowlock may use without being asked to, which is never an existing one.
+/// Returns the target for a temporary server of the case's database. Rowlock may start such a
+/// server without being asked to, whereas it never uses an existing server unasked.
 pub(crate) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {
     let product = case.database.name().parse::<LiveTarget>();
     let product = product.map_err(|error| Failure::Internal(error.to_string()))?;
     target_for(case, Some(&product))
 }
 
-/// Fails if the server of a proxy has stopped. Ctrl-C can stop it too, which is no failure.
+/// Fails if the database server behind `proxy` has stopped. After Ctrl-C, which can stop the server
+/// too, this is not reported as a failure.
 pub(crate) fn check_alive(proxy: &Proxy) -> Result<(), Failure> {
     if supervise::is_interrupted() || !proxy.is_lost() {
         return Ok(());
@@ -83,7 +85,8 @@ impl Checker<'_> {
         get_or_open(&mut self.servers.proxies, &temporary_target(case)?, start)
     }
 
-    /// Does `work` with the server for `target` as the backend of a case.
+    /// Calls `work` with a backend that searches `searched` on the real server for `target`. The
+    /// server is started if it is not running yet.
     ///
     /// # Errors
     /// Fails if the server cannot start, or if `work` does.
@@ -105,7 +108,8 @@ impl Checker<'_> {
             return Err(Failure::Usage(message.to_owned()));
         }
         let context = self.context(selected);
-        // The backend borrows one of them while the checker works.
+        // Take the proxies out of `self` for now, because the backend borrows one of them while
+        // `work` borrows `self`.
         let mut proxies = std::mem::take(&mut self.servers.proxies);
         let proxy = get_or_open(&mut proxies, target, |target| {
             start_proxy(target, context.config, context.progress)

@@ -48,7 +48,7 @@ pub(crate) fn target_for(
 /// The time limit of a case, and how much of it has been used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimeLimit {
-    /// Zero means no limit.
+    /// The time limit. Zero means no limit.
     pub(crate) total: Duration,
     /// The part that has been used.
     pub(crate) spent: Duration,
@@ -62,7 +62,8 @@ impl TimeLimit {
         }
     }
 
-    /// Returns a function that stops a run after Ctrl-C, or when the rest has passed from now.
+    /// Returns a function that stops a run after Ctrl-C, or once the unused part of the time limit
+    /// has passed, counted from this call.
     pub(crate) fn interruption(self) -> impl Fn() -> ControlFlow<String> {
         let start = Instant::now();
         move || {
@@ -97,7 +98,9 @@ impl Servers {
                 time.total
             ))
         } else if wait > MAX_ADVANCE && selected.has_schedules() {
-            // A run through the proxy has the same limit, but may be able to skip a wait.
+            // This limit is checked in advance only for the replay of a schedule. A run through the
+            // proxy has the same limit, but enforces it itself, because it may be able to skip a
+            // wait.
             Some(format!(
                 "the schedule advances the clock by {} s, and a confirmation waits for at most {} s; \
                  shorter durations make it confirmable",
@@ -172,7 +175,8 @@ impl Servers {
             && case.database != Dialect::Sqlite
             && case.processes.iter().all(is_script)
         {
-            // On an existing database, the proxy and the harness end each other's sessions.
+            // On an existing database, the proxy and the harness would terminate each other's
+            // sessions, so only one of them may be open at a time.
             let is_shared = matches!(
                 target,
                 LiveTarget::PostgresUrl(_) | LiveTarget::MySqlUrl(..)
@@ -180,7 +184,7 @@ impl Servers {
             self.harnesses.retain(|_, _| !is_shared);
             let spent = time.spent + start.elapsed();
             let time = TimeLimit { spent, ..time };
-            // Scripts have no seeds.
+            // The seed applies only to programs, so 0 will do for scripts.
             let result = self.run_processes(case, violation, 0, target, sandbox, time);
             self.proxies.retain(|_, _| !is_shared);
             replayed.run.confirmation = result?.1.confirmation;

@@ -28,14 +28,16 @@ use crate::{Threads, supervise};
 pub struct Suite<'a> {
     files: Vec<SelectedFile<'a>>,
     pub(crate) config: &'a CheckOptions,
-    /// The search of each case, if shards have run them.
+    /// The result of each case's search, if shards have already run the searches and
+    /// `rowlock merge` only reports them.
     pub(crate) merged: Option<Vec<Search>>,
 }
 
 /// A result of [`Suite::run`]. The results arrive in the order of the files and their cases.
 #[derive(Clone, Copy, Debug)]
 pub enum SuiteEvent<'a> {
-    /// A case has a violation, for which fixes are about to be tried. Its [`Case`](Self::Case) follows.
+    /// A case has a violation, for which fixes are about to be tried. A [`Case`](Self::Case) event
+    /// for the same case follows once they have been.
     Finding {
         /// The file of the case.
         file: &'a SelectedFile<'a>,

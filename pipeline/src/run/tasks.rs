@@ -19,8 +19,8 @@ use crate::supervise;
 pub(crate) struct Task {
     /// The position of the case among the selected ones.
     pub(crate) case: usize,
-    /// The position of the task among those of its case. Each has a share of the alternative
-    /// plans.
+    /// The position of the task among those of its case. Each of these tasks searches a share of
+    /// the case's alternative query plans.
     pub(crate) part: usize,
     /// The number of tasks of the case.
     pub(crate) parts: usize,
@@ -39,8 +39,9 @@ pub(crate) struct Finished {
 
 /// Returns the tasks of `cases`, in order.
 ///
-/// Each share of a case's alternative plans repeats the search with the default plans, so plans are
-/// divided only if some of the `shards` would otherwise have nothing to do.
+/// A case can be split into several tasks, each with a share of its alternative query plans. Every
+/// such task repeats the search with the default plans, so cases are split only if some of the
+/// `shards` would otherwise have nothing to do.
 pub(crate) fn divide(
     cases: &[&SelectedCase<'_>],
     config: &CheckOptions,
@@ -53,7 +54,8 @@ pub(crate) fn divide(
     let count = explored.clone().count();
     let mut tasks = Vec::new();
     for (nth, (case, selected)) in explored.enumerate() {
-        // The searches of a program share its recording, and report the total number of runs.
+        // A case with programs is not split. Its searches share one recording of the programs, and
+        // report the total number of program runs.
         let parts = if config.random().is_some() || selected.case.has_programs() {
             1
         } else {
@@ -104,7 +106,8 @@ fn run_one(
 ) -> Finished {
     let options = ExploreOptions {
         plan_share: (task.parts > 1).then(|| PlanShare::new(task.part, task.parts)),
-        // The options of the merge decide whether a cross-check follows.
+        // Whether a cross-check follows depends on the options of `rowlock merge`, which are not
+        // known here. So always collect the data that it would need.
         may_cross_check: true,
         ..mode(config, selected)
     };
@@ -175,7 +178,7 @@ fn join_outcomes(mut results: Vec<Finished>) -> CaseOutcome {
         }
     }
     if let Some(failure) = failures.into_iter().next() {
-        // A violation is valid whatever went wrong with the plans of another share.
+        // A violation that one task found is still valid if another task of the case failed.
         shares.retain(|(found, _)| found.verdict.violation().is_some());
         if shares.is_empty() {
             return failure;

@@ -166,8 +166,9 @@ fn unwritable(path: &Path, error: &dyn std::fmt::Display) -> Failure {
     Failure::Io(format!("{}: {error}", path.display()))
 }
 
-/// Replaces the file with one that a merge rejects. A shard that does not finish then leaves no
-/// older results behind, and a wrong path is detected before the searches.
+/// Replaces the file at `path` with a stub that `rowlock merge` rejects. If the shard does not
+/// finish, the results of an earlier run then cannot be merged by mistake. This also detects a
+/// wrong path before the searches start.
 pub(super) fn reserve(path: &Path) -> Result<(), Failure> {
     if file::is_stream(path) {
         return Ok(());
@@ -189,8 +190,8 @@ pub(super) fn reserve(path: &Path) -> Result<(), Failure> {
     file::replace(path, content.as_bytes(), Access::Default).map_err(|e| unwritable(path, &e))
 }
 
-/// Writes the file. A counterexample must keep its SQL, so if the file contains a password, only
-/// its owner can read it.
+/// Writes the results of a shard. Secrets are not masked, because a counterexample must keep its
+/// exact SQL. If the file contains a password, it is therefore made readable only by its owner.
 pub(super) fn write(
     path: &Path,
     header: &Header,

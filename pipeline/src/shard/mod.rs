@@ -22,7 +22,7 @@ pub use merge::Shards;
 /// One of the parts of a check.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Shard {
-    /// Counted from 1.
+    /// The number of this shard, from 1 to `count`.
     number: u16,
     count: u16,
 }
@@ -45,7 +45,8 @@ impl FromStr for Shard {
     }
 }
 
-/// What a shard records besides its results, and where.
+/// The file to which a shard writes its results, and the description of the check that it stores
+/// with them.
 #[derive(Debug)]
 pub struct Job<'a> {
     /// The file to write.

@@ -13,18 +13,21 @@ use rowlock_scenarios::{Case, Scenario};
 use super::{CaseOutcome, ExploreOptions, check_on, permission, programs};
 use crate::database::simulator;
 
-/// The SQL on which a search without a verdict has failed. A real server may accept it.
+/// Which SQL, if any, the simulator rejected in a search that ended without a verdict. A real
+/// server may accept that SQL, so this decides whether and how Rowlock falls back to one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Rejected {
     /// There is a verdict, or the error is not about SQL.
     Nothing,
-    /// The setup script or the setup command.
+    /// The simulator rejected SQL of the setup script or the setup command.
     Setup,
-    /// Anything that follows the setup.
+    /// The simulator rejected SQL that ran after the setup.
     Statement,
 }
 
-/// For each group of programs, the sets of statements that one of them can send from start to end.
+/// The SQL that the programs sent during a search. For each group of identical programs, it has one
+/// set of statements for each way in which such a program ran from its start to its end. The
+/// cross-check compares these sets with what the programs send to a real server.
 pub(crate) type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
 
 /// Returns why a case that holds within `scope` cannot be cross-checked, whatever the options.
@@ -52,7 +55,8 @@ pub(crate) struct Attempt {
 }
 
 impl Rejected {
-    /// Returns the attempt with this `outcome`. One that has a verdict has rejected nothing.
+    /// Combines this value with `outcome` into an [`Attempt`]. If the outcome has a verdict, the
+    /// attempt gets `Rejected::Nothing` instead.
     pub(crate) fn with(self, outcome: CaseOutcome) -> Attempt {
         let rejected = match outcome {
             CaseOutcome::Done(..) => Rejected::Nothing,
@@ -82,12 +86,14 @@ impl From<CaseOutcome> for Attempt {
     }
 }
 
-/// Like [`check_case`](super::check_case). If the setup `is_imported` from a real server, it may contain the current
-/// time, so the simulator's clock starts there.
+/// Like [`check_case`](super::check_case), but also returns what a fallback to a real server needs.
+/// `is_imported` is whether the setup is a dump from a real server. Such a dump may contain the
+/// current time, so the simulator's clock then starts at the current time too.
 ///
-/// A case with the [default clock](Case::has_default_clock) is searched without a clock advance first, which
-/// shows whether its code compares a time with the clock. If so, it is searched again with one advance, and
-/// then with two if that search finds a window of time, such as the current hour in a unique key.
+/// If the user has not set a bound on [clock advances](Case::has_default_clock), the case is first
+/// searched without any. That search shows whether the code compares a time with the clock. If it
+/// does, the case is searched again with one advance. A third search with two advances follows if
+/// the code depends on a window of time, such as the current hour in a unique key.
 pub(crate) fn attempt(
     scenario: &Scenario,
     case: &Case,
@@ -113,7 +119,8 @@ pub(crate) fn attempt(
     }
 }
 
-/// Returns whether a search has ended without a finding, but has left out a clock advance that the code would notice.
+/// Returns whether a search must be repeated with one more clock advance: it found no violation,
+/// but the code depends on the clock in a way that its bound on advances did not cover.
 pub(crate) fn calls_for_clock_advance(found: &Exploration) -> bool {
     found.needs_clock_advance
         && matches!(

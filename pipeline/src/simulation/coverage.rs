@@ -25,7 +25,8 @@ pub(crate) struct Coverage {
     /// The group of each process.
     groups: Vec<String>,
     processes: Vec<Process>,
-    /// A column that was read from the first of several rows, by process group and step.
+    /// The steps that returned several rows of which only the first was used. The key is the
+    /// process group and the step, and the value is a column that was read.
     first_rows: BTreeMap<(String, String), String>,
     /// Whether an alternative query plan is in use. The notes describe only the default plans.
     is_paused: bool,
@@ -92,7 +93,8 @@ impl Coverage {
         })
     }
 
-    /// See [`Case::unexercised_property`].
+    /// Returns the reason for a `vacuous` verdict if a property was never tested, because its event
+    /// did not occur in any run. See [`Case::unexercised_property`].
     pub(crate) fn unexercised_property(&self, case: &Case) -> Option<VacuousReason> {
         case.unexercised_property(|at| self.event_occurred[at])
     }

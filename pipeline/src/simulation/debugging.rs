@@ -14,11 +14,15 @@ use crate::supervise;
 /// The variable that names the process.
 const VARIABLE: &str = "ROWLOCK_DEBUG";
 
-/// A counterexample, with the part of the process in it or the reason why it has none.
+/// The schedule of a counterexample, with the recorded requests and replies of the process to
+/// debug, or the reason why there are none.
 type Finding = (Schedule, Result<Transcript, String>);
 
-/// The process to debug, and its part in each counterexample that the searches find. Its clones share
-/// those. The recordings end with their search, but the process is served only after the report.
+/// The process to debug, with its recorded requests and replies in each counterexample that the
+/// searches find. Clones share this data.
+///
+/// The data is copied here because the recordings of programs are dropped when their search ends,
+/// whereas the debugging session starts only after the report has been printed.
 #[derive(Clone, Debug)]
 pub struct Debugging {
     label: String,
@@ -35,8 +39,9 @@ impl Debugging {
         })
     }
 
-    /// Keeps the part of the process in the counterexamples of a search. `transcript` gets the name of a
-    /// program and the number of a step in its recording.
+    /// Saves the recorded requests and replies of the process to debug, for each counterexample in
+    /// `found`. `transcript` returns them, given the name of a program and the number of its last
+    /// step in the recording.
     pub(super) fn keep(
         &self,
         case: &Case,
@@ -63,8 +68,10 @@ impl Debugging {
         findings.extend(found.violations().map(|v| (v.schedule.clone(), part_in(v))));
     }
 
-    /// Serves the process the replies that it got in a counterexample, until it has disconnected or the
-    /// user presses Ctrl-C. `print` gets the command line that starts it, and a message for each reply.
+    /// Acts as the database for the process under the debugger, and sends it the replies that it
+    /// got in `violation`. Returns when the process has disconnected or the user presses Ctrl-C.
+    /// `print` is called with the command line that starts the process, and with a message for each
+    /// reply.
     ///
     /// # Errors
     /// Fails if the case has no such process, if a real server has found the counterexample, or if no

@@ -1,7 +1,9 @@
-//! Checks workers that never exit, in the live mode.
+//! Checks workers that never exit. This is called the *live mode*.
 //!
-//! The episodes of a seed are divided into series. Each starts from the setup and depends only on the
-//! seed and on its number, so they can run anywhere and in any order. [`combine`] gives the verdict.
+//! Such workers cannot be searched exhaustively, so they run through random *episodes*, each with a
+//! few jobs and at most one fault. The episodes are divided into *series*. Each series starts the
+//! workers from the initial state and depends only on the seed and on its own number, so the series
+//! can run on any thread and in any order. [`combine`] derives the verdict from their results.
 
 use std::sync::Arc;
 
@@ -31,7 +33,8 @@ use super::attempt::{Attempt, Rejected};
 use super::{CaseOutcome, ExploreOptions, programs};
 use crate::database::simulator;
 
-/// The number of episodes for workers without a property, which can only show an unhandled error.
+/// The default number of random episodes if the workers have no property to check. Such a check can
+/// find only an unhandled error, so a few episodes are enough.
 const EPISODES_WITHOUT_PROPERTY: u32 = 3;
 
 fn guarantees<'a>(case: &'a Case, options: &'a ExploreOptions) -> impl Iterator<Item = Guarantee> {
@@ -58,7 +61,8 @@ fn episodes(case: &Case, options: &ExploreOptions) -> u32 {
         })
 }
 
-/// Returns the numbers of the series of a case, in the order in which they count.
+/// Returns the numbers of the series (batches of random episodes) to run for a case. Their results
+/// are evaluated in this order.
 pub(super) fn series_numbers(
     case: &Case,
     options: &ExploreOptions,
@@ -69,12 +73,14 @@ pub(super) fn series_numbers(
     }
 }
 
-/// Returns whether the result of a series is that of its check, so that later series do not count.
+/// Returns whether the result of one series (a batch of random episodes) decides the whole check,
+/// so that later series are irrelevant. That is so for any result other than finishing without a
+/// violation.
 pub(super) fn is_decisive(attempt: &Attempt) -> bool {
     !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if found.verdict.is_clean_sample())
 }
 
-/// Checks a case in the live mode.
+/// Checks workers that never exit, by running them through random episodes of jobs and faults.
 pub(super) fn check(
     scenario: &Scenario,
     case: &Case,
@@ -86,8 +92,9 @@ pub(super) fn check(
     combine(case, options, attempts)
 }
 
-/// Adds to a result that it follows an exhaustive search, which has started programs `runs` times and
-/// has ended for this `cause`.
+/// Amends the result of random episodes that were run because an exhaustive search was abandoned.
+/// Adds a note with the `cause` of that, and adds `runs`, the number of program starts in the
+/// abandoned search, to the statistics.
 pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Attempt {
     if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
         let text = format!("{cause}, so it was run in random episodes");
@@ -98,14 +105,16 @@ pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Atte
     attempt
 }
 
-/// A case whose setup command has run, and of which series can be run on the current thread.
+/// Runs series (batches of random episodes) of one case on the current thread. It holds the
+/// simulated server in its state after the setup, from which each series starts.
 pub(super) struct Runner<'a> {
     scenario: &'a Scenario,
     /// The case, without the built-in checks that need the end of a run.
     case: Case,
     options: &'a ExploreOptions,
     db: BoxedEngine,
-    /// Whether the initial state is the same in every check.
+    /// Whether the setup ran under virtual time, so that every check of this case starts from the
+    /// same state.
     is_repeatable: bool,
 }
 
@@ -113,7 +122,8 @@ impl<'a> Runner<'a> {
     /// Runs the setup command. The time limit is [`ProgramLimits::deadline`](super::ProgramLimits).
     ///
     /// # Errors
-    /// Returns the result of the check if no series can run.
+    /// Returns the final result of the check if no episode can run, for example because the setup
+    /// fails.
     pub(super) fn load(
         scenario: &'a Scenario,
         case: &Case,
@@ -223,7 +233,9 @@ impl<'a> Runner<'a> {
             let help = "workers that never exit can be checked only on the simulator; a version \
                         that exits when it finds no job can be checked on a real server";
             diagnostic.help = Some(help.to_owned());
-            // A server can import the setup, but a search there would never end.
+            // Unsupported SQL in the setup can be avoided by running the setup on a real server.
+            // The search itself cannot move there, because workers that never exit would keep it
+            // from ending.
             let rejected = match unsupported.owner {
                 Some(SqlOwner::Setup) => Rejected::Setup,
                 _ => Rejected::Nothing,
@@ -248,7 +260,9 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Returns why the live mode cannot check a case, if there is a reason.
+/// Returns why the workers of a case cannot be checked in random episodes: this system has no
+/// virtual time, or a requested built-in check needs a run that ends. Returns `None` if they can be
+/// checked.
 fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
     if !rowlock_program::is_supervision_available()
         && let Some(client) = programs::clients(case, options).next()
@@ -265,7 +279,8 @@ fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
     ))
 }
 
-/// Returns a server whose clock and setup command have run under virtual time, if that is possible.
+/// Returns a simulated server on which the setup steps have run under virtual time, so that its
+/// state is the same in every check. Returns `None` if that is not possible.
 fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine> {
     let mut db = simulator(case);
     db.protocol()?.start_clock(start_micros());
@@ -285,7 +300,8 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
     Some(db)
 }
 
-/// Returns the supervision of the programs that set up the database or add a job.
+/// Returns the restrictions for the programs that set up the database or add a job, which say
+/// whether they may use the network.
 fn setup_supervision(case: &Case) -> Supervision {
     Supervision {
         allow_network: case.setup_allows_network(),
@@ -365,8 +381,9 @@ fn command_producer(
     (client, program_for)
 }
 
-/// Returns the result of a check from those of its series, in order. Those after the first
-/// [decisive](is_decisive) one do not count.
+/// Combines the results of the series (batches of random episodes), given in order, into the result
+/// of the check. The series after the first [decisive](is_decisive) one, such as one with a
+/// violation, are ignored.
 ///
 /// # Panics
 /// Panics if there is no series.
@@ -424,7 +441,9 @@ pub(super) fn combine(
     CaseOutcome::Done(found, notes).into()
 }
 
-/// Returns a note if a property demands some events of all jobs together, as the first jobs satisfy it.
+/// Returns a warning if a property requires a minimum number of events in total, instead of for
+/// each job. The first jobs already satisfy such a property, so it would not detect that a later
+/// job is lost.
 fn shared_minimum(case: &Case) -> Option<Note> {
     let is_shared = |property: &&Property| matches!(&property.test, Test::Event(test) if test.at_least.is_some() && test.job_pattern.is_none());
     let name = &case.properties.iter().find(is_shared)?.name;
@@ -433,7 +452,9 @@ fn shared_minimum(case: &Case) -> Option<Note> {
     )))
 }
 
-/// Returns the verdict of episodes without a violation, and advice if they have shown too little.
+/// Returns the verdict for random episodes that found no violation. It is `vacuous` if they did not
+/// exercise what they were meant to check, for example because no job was handled. Advice on how to
+/// change that is returned too, if there is any.
 fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, Option<Note>) {
     let unexercised = |text: &str| Verdict::Vacuous(VacuousReason::NotExercised(text.to_owned()));
     if !has_property(case, options) {

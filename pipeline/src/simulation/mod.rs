@@ -71,9 +71,11 @@ pub struct ExploreOptions {
     pub plans: Option<PlanMode>,
     /// The alternative plans to explore, if `rowlock check --shard` has divided them.
     pub plan_share: Option<rowlock_explorer::PlanShare>,
-    /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
+    /// Whether a case that holds may afterward be compared with a real server. If so, the search
+    /// collects the statements that the programs sent, which that comparison needs.
     pub may_cross_check: bool,
-    /// Whether to go on after a violation that has a finding. See [`Explorer::keep_going`].
+    /// Whether to continue after a violation of a built-in check, in order to find others. See
+    /// [`Explorer::keep_going`].
     pub keeps_going: bool,
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
@@ -87,9 +89,10 @@ pub struct ExploreOptions {
     pub live_seed: Option<u64>,
     /// The only series of episodes to run for workers that never exit, counted from 1.
     pub series: Option<u32>,
-    /// When to stop following an external program.
+    /// The limits on each run of an external program, such as how long it may hang.
     pub programs: ProgramLimits,
-    /// The process whose part in each counterexample is kept for a debugger.
+    /// The process to debug with `ROWLOCK_DEBUG`, if any. The search saves that process's requests
+    /// and replies in each counterexample.
     pub debugging: Option<debugging::Debugging>,
 }
 
@@ -156,8 +159,8 @@ fn configure(
     explorer.monitor(CoverageMonitor(record))
 }
 
-/// Returns a function that creates a copy of the case's explorer on another thread. The original
-/// replays whatever the monitors of a copy record.
+/// Returns a function that creates a copy of the case's explorer on another thread. The records of
+/// the monitors of a copy are not read, because the original explorer replays whatever they record.
 fn replicas(case: &Case, options: &ExploreOptions) -> impl Fn() -> Explorer + Sync + use<> {
     let case = case.clone();
     let granularity = options.granularity;
@@ -266,7 +269,9 @@ fn check_on(
     CaseOutcome::Done(exploration, notes).into()
 }
 
-/// Adds what the explorer does not see: the rounds and cancellations of scripts, and the groups of actors.
+/// Completes the scope of a result with the facts that only the scenario has: the bounds on the
+/// rounds and cancellations of scripts, which processes may crash, and the names and sizes of the
+/// process groups.
 fn complete_scope(exploration: &mut Exploration, case: &Case) {
     exploration.bounds.rounds = case.bounds.rounds;
     exploration.scope.bounds.rounds = case.bounds.rounds;
@@ -319,7 +324,8 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Att
             CaseOutcome::Invalid(diagnostic).into()
         }
         ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause).into(),
-        // A program that fails on its own may have received an error that a server would not give.
+        // A program that fails even when it runs alone may have received an error that only the
+        // simulator gives, so a real server is worth trying.
         ExploreError::Setup(_) if case.has_programs() => {
             Rejected::Statement.with(CaseOutcome::Invalid(diagnostic))
         }
@@ -341,7 +347,8 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         }),
         _ => None,
     });
-    // Lists and typed values change the text that is sent.
+    // A binding with a list or a typed value is expanded in the SQL that is sent, which then no
+    // longer equals the step's text.
     let rendered = steps().filter_map(|step| match (&step.action, &description.sql) {
         (StepAction::Sql(bound), Some(sql)) if bound.matches(sql) => Some(bound.locate_in(sql, at)),
         _ => None,
@@ -564,8 +571,10 @@ impl InvalidStep {
     }
 }
 
-/// Returns the character of a file that is at the offset `at` of a statement which starts in `line`. If
-/// the statement is a translation of the file's text, returns the start of that line.
+/// Returns the byte range of the character in `file` that corresponds to the byte offset `at` of
+/// `sql`, a statement that starts in the one-based `line`. If the file does not contain `sql`
+/// verbatim, because the statement was translated before it was sent, returns the first character
+/// of that line.
 fn locate_in_file(file: &Source, line: usize, sql: &str, at: usize) -> std::ops::Range<usize> {
     let text = &*file.text;
     let earlier = text.split_inclusive('\n').take(line - 1);

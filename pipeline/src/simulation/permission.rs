@@ -4,7 +4,9 @@ use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::{Case, Scenario};
 
-/// Returns the error for a case whose programs may not run, before even its setup command does.
+/// Returns an error if the programs of a case must not run, because the user has not allowed
+/// programs or because this system cannot confine them. It is called before any program is started,
+/// including the setup command.
 pub(crate) fn refuse_programs(
     scenario: &Scenario,
     case: &Case,

@@ -24,7 +24,8 @@ use super::{CaseOutcome, ExploreOptions, check_on, live};
 use crate::database::simulator;
 use crate::fixes::advice_on_failed_lock;
 
-/// The programs of a case, which remember their runs, and the time at which they start.
+/// The time at which the simulated clock starts, and the programs of a case. Each program keeps a
+/// recording of its earlier runs, so that they need not be repeated.
 pub(crate) type Programs = (StartTime, Vec<ProcessSpec>);
 
 /// Checks a case that has external programs or an imported setup on `db`, which is empty.
@@ -41,8 +42,8 @@ pub(super) fn check_case(
     search_with_seeds(scenario, case, is_imported, options, start, on_progress)
 }
 
-/// Checks a case from the server, the programs and the seeds that [`load`] has prepared. The runs that
-/// the programs have had since then are not repeated.
+/// Checks a case, starting from the server, the programs and the seeds that [`load`] has prepared.
+/// Any program runs that have been recorded since then are reused instead of being repeated.
 pub(crate) fn resume(
     scenario: &Scenario,
     case: &Case,
@@ -56,7 +57,9 @@ pub(crate) fn resume(
     catch_panic(scenario, check)
 }
 
-/// Repeats a search for as long as it shows that the programs need other seeds.
+/// Searches a case with programs, and repeats the search for as long as it reveals that their
+/// behavior depends on random values that have not all been tried. Switches to random episodes if a
+/// program turns out never to exit.
 fn search_with_seeds(
     scenario: &Scenario,
     case: &Case,
@@ -69,7 +72,8 @@ fn search_with_seeds(
     let _limits = limits::enforce(&options.limits);
     let mut options = options.clone();
     if !case.has_programs() {
-        // The copies of an explorer start with the default clock.
+        // The copies of an explorer on other threads would start with the default clock, not with
+        // the one of the imported setup, so the search uses one thread.
         options.threads = crate::Threads::new(1);
     }
     if let limit_ms @ 1.. = options.limits.time_ms {
@@ -99,7 +103,7 @@ fn search_with_seeds(
             && case.processes.iter().all(|p| p.http_requests().is_empty())
         {
             let runs = seeds.runs();
-            // This ends the runs that the search has left waiting.
+            // Dropping the seeds ends the program runs that the search has left waiting.
             drop(seeds);
             let attempt = live::check(scenario, case, is_imported, &options, on_progress);
             return live::after_search(attempt, &cause, runs);
@@ -110,7 +114,8 @@ fn search_with_seeds(
             Verdict::Incomplete(_) if options.programs.must_stop() || interrupt::is_pending() => {
                 false
             }
-            // A random choice can explain an outcome that no serial run with one seed has.
+            // The outcome may differ from those of running the processes one after another only
+            // because of a random choice. With other seeds, those runs may have the same outcome.
             Verdict::Incomplete(IncompleteReason::AtViolation) => {
                 worst.is_some_and(|found| found.property == Guarantee::NoRace)
                     && (seeds.separate() || seeds.widen(&options.programs))
@@ -144,7 +149,9 @@ fn search_with_seeds(
     }
 }
 
-/// Returns why the live mode takes over from a search that is incomplete for `reason`, if it does.
+/// Decides whether to switch to random episodes after an exhaustive search was incomplete for
+/// `reason`, for example because a worker never exits. Returns the explanation for the user, or
+/// `None` to keep the incomplete result.
 fn cause_of_live_mode(case: &Case, reason: &IncompleteReason, seeds: &Seeds) -> Option<String> {
     if let IncompleteReason::KeepsPolling(name) = reason.cause() {
         return Some(format!(
@@ -178,7 +185,8 @@ fn invalid_command(scenario: &Scenario, case: &Case, name: &str, error: String) 
     diagnostic
 }
 
-/// Runs one search, after the setup command unless the programs are loaded.
+/// Runs one search of a case with programs. Runs the setup first, unless `loaded` already has the
+/// programs for `db`.
 fn search(
     scenario: &Scenario,
     case: &Case,
@@ -189,7 +197,8 @@ fn search(
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     let path = &*scenario.source.path;
-    // The check keeps the transactions of a process in their order, which concurrent requests lack.
+    // The check `serializable` assumes that the transactions of one process are ordered. That is
+    // not true of a single server that handles concurrent requests.
     let mut guarantees = case.guarantees.iter().chain(&options.guarantees);
     if case.processes.iter().any(Process::is_single_server)
         && guarantees.any(|guarantee| *guarantee == Guarantee::Serializable)
@@ -228,7 +237,8 @@ fn search(
                 );
             }
             notes.extend(advice_on_failed_lock(violation).map(Note::hint));
-            // A violation is reported without its scope.
+            // The scope would say how the servers are deployed, but a violation is reported without
+            // its scope.
             notes.extend(
                 case.deployment()
                     .map(|text| Note::hint(format!("found with {text}"))),
@@ -304,7 +314,7 @@ pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
         })
 }
 
-/// Runs a script that precedes a program of the setup.
+/// Runs a SQL script of the setup that has to run before one of the setup's programs.
 fn run_setup_script(
     path: &str,
     script: &Setup,

@@ -1,7 +1,7 @@
-//! Runs the series of the [live mode](super::live) on several threads.
+//! Runs the series (batches of random episodes) of the [live mode](super::live) on several threads.
 //!
-//! A decisive series ends only those with higher numbers, so the result does not depend on which
-//! thread is faster.
+//! A series is *decisive* if it ends the check, for example with a violation. It cancels only the
+//! series with higher numbers, so the result does not depend on which thread is faster.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -19,9 +19,10 @@ use crate::Threads;
 
 /// The series of a check, and their results of type `T`.
 struct Queue<T> {
-    /// Those that have not been started.
+    /// The numbers of the series that have not been started.
     waiting: RangeInclusive<u32>,
-    /// The lowest number of a decisive series so far.
+    /// The highest number of a series that is still needed. It drops when a series ends the check,
+    /// for example with a violation.
     last: u32,
     /// Why all series must stop, if they must.
     stop: Option<String>,
@@ -94,8 +95,9 @@ impl Watcher for Cancellation {
     }
 }
 
-/// Runs the series of a case until one is decisive. Returns their results in order, of which there is
-/// at least one. Any that follow the decisive one depend on the threads.
+/// Runs the series (batches of random episodes) of a case until one ends the check, for example
+/// with a violation. Returns at least one result, in the order of the series. Results that follow
+/// the one which ended the check depend on the timing of the threads, and must be ignored.
 pub(super) fn run(
     scenario: &Scenario,
     case: &Case,
@@ -136,11 +138,13 @@ pub(super) fn run(
             queue.lock().stop.get_or_insert(reason);
         }
     });
-    // This finds nothing to do, unless no thread could be started.
+    // If no thread could be started, this runs the series on the current thread. Otherwise none are
+    // left.
     work();
     let results = std::mem::take(&mut queue.lock().results);
     let mut attempts = Vec::from_iter(results.into_values());
-    // The time limit or Ctrl-C may have stopped a series after a later one has found a violation.
+    // The time limit or Ctrl-C may have stopped one series after a later one had found a violation.
+    // Drop the stopped series, so that the violation is reported.
     if options.programs.must_stop() && attempts.iter().any(has_violation) {
         attempts.retain(|attempt| has_violation(attempt) || !is_decisive(attempt));
     }
@@ -152,7 +156,7 @@ fn has_violation(attempt: &Attempt) -> bool {
 }
 
 /// Returns the threads on which the series (batches of random episodes) of a case may run. If the
-/// programs may use the network or an trusted service, concurrent series could affect each other
+/// programs may use the network or an ignored service, concurrent series could affect each other
 /// through it, so they get a single thread.
 fn threads(case: &Case, options: &ExploreOptions) -> Threads {
     if case.setup_allows_network() || !case.setup_services().trusted.is_empty() {

@@ -14,19 +14,24 @@ use crate::status::{StatusLine, continuation};
 use crate::style::{Palette, paint};
 use crate::terminal::{self, Case, CaseResult, RenderOptions};
 
-/// The lines for a verdict, its notes, its counterexample and its fixes. With what precedes and follows
-/// them, a report of one finding has at most 40 lines.
+/// The number of lines available for a case's verdict, notes, counterexample and fixes. The
+/// counterexample is shortened to fit, so that the report of a single finding takes at most 40
+/// lines together with the text before and after it.
 const FINDING_LINES: usize = 33;
 
-/// The lines that are set aside for fixes, because the counterexample is printed before they are known.
+/// The number of lines, out of [`FINDING_LINES`], that are reserved for the fixes. The
+/// counterexample is printed before the fixes are searched for, so their actual length is not known
+/// yet.
 const FIXES_LINES: usize = 7;
 
-/// Which schedules of a case are drawn. A pinned schedule that does not match always is.
+/// Selects the schedules of a case that are drawn step by step. A pinned schedule (a fixed order of
+/// steps from the scenario file) is always drawn if its outcomes differ from the expected ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drawing<'a> {
-    /// None.
+    /// The counterexample is not drawn.
     Nothing,
-    /// None, because the counterexample has the same steps as the one drawn for this case.
+    /// The counterexample is not drawn, because it has the same steps as one that has already been
+    /// drawn. The value is that earlier case, to which the report refers instead.
     SameAs(&'a Case),
     /// The counterexample, in its short form unless the mode is verbose.
     Counterexample,
@@ -40,8 +45,9 @@ pub fn heading(text: &str, options: &RenderOptions) -> String {
     paragraph(text, options.palette.strong, options)
 }
 
-/// Renders the lines with which [`case`] starts, and which do not depend on what the search for fixes
-/// finds: the verdict, the counterexample and its confirmation.
+/// Renders the first part of the output of [`case`]: the verdict, the counterexample and the result
+/// of rerunning it on a real server. These lines do not depend on the fixes, so they can be printed
+/// while the search for fixes is still running.
 pub fn before_fixes(
     report: &CaseReport,
     label_width: usize,
@@ -220,8 +226,9 @@ fn pinned_outcome(pinned: &ReplayReport) -> String {
     format!("pinned schedule `{}`: {}", pinned.schedule, pinned.result())
 }
 
-/// Returns the size of the search, such as `412 states, 1,377 statements`. It says little about a
-/// violation, so it is then given only in verbose mode.
+/// Returns the size of the search, such as `412 states, 1,377 statements`, and its duration if that
+/// is to be reported. If the search found a violation, its size is of little interest and is
+/// included only in verbose mode.
 fn statistics(report: &CaseReport, verbose: bool) -> String {
     let mut parts = match report.exploration() {
         Some(exploration) if verbose || report.violation().is_none() => counts(exploration),
@@ -239,7 +246,8 @@ fn counts(exploration: &Exploration) -> Vec<String> {
     let counts = &exploration.counts;
     let mut parts = Vec::new();
     if let Some(live) = &counts.live {
-        // The verdict of a check that has finished has their number.
+        // A check that finished without a violation already states the number of episodes in its
+        // verdict, so the number is not repeated here.
         let is_told = exploration.verdict.is_clean_sample();
         parts.extend((!is_told).then(|| pluralize(live.episodes, "episode")));
         parts.push(format!(
@@ -306,7 +314,9 @@ pub(super) fn plan_warnings(report: &CaseReport) -> Vec<String> {
     }
 }
 
-/// Renders how to accept the findings of a case that is for review. Each line ends with a newline.
+/// Renders the sentence that tells the user how to accept a `review` verdict as harmless. Each line
+/// ends with a newline. The result is empty for any other verdict, and if the file does not expect
+/// `holds`.
 pub(crate) fn acceptance(report: &CaseReport, options: &RenderOptions) -> String {
     let (Some(result), Some(exploration)) = (report.result(), report.exploration()) else {
         return String::new();
@@ -318,7 +328,8 @@ pub(crate) fn acceptance(report: &CaseReport, options: &RenderOptions) -> String
     paragraph(advice, Style::new(), options) + "\n"
 }
 
-/// Renders the fixes of a drawn counterexample or how to accept it, and the command that replays it.
+/// Renders the text that follows a drawn counterexample: its fix or advice, how to accept it if it
+/// may be harmless, and the command that replays it.
 fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
     let mut out = String::from_iter(report.fixes.iter().map(|fixes| fixes.text(options)));
     out.push_str(&acceptance(report, options));
@@ -330,7 +341,8 @@ fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
     out
 }
 
-/// Renders the continuation lines that stand in for a counterexample.
+/// Renders the indented lines that are shown in place of a counterexample that is not drawn: a
+/// reference to the case with the same steps, and the result of the rerun on a real server.
 fn undrawn_counterexample(
     report: &CaseReport,
     drawing: Drawing<'_>,

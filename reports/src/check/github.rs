@@ -42,8 +42,9 @@ impl Annotation {
         }
     }
 
-    /// Returns this annotation of a violation, followed by a notice at each other line of its checks
-    /// and acts.
+    /// Returns this annotation, followed by a notice for each other source line that is involved in
+    /// `violation`. Those are the lines of its checks (reads whose results went stale) and of its
+    /// acts (writes that relied on those results).
     fn with_other_lines(self, violation: Option<&Violation>) -> Vec<Annotation> {
         let title = self.title.clone();
         let mut all = vec![self];
@@ -97,8 +98,8 @@ fn escape_property(text: &str) -> String {
     escape(text).replace(':', "%3A").replace(',', "%2C")
 }
 
-/// What makes a following `[` the start of a command anywhere in a line, for the runners of GitHub
-/// Actions and of Azure Pipelines.
+/// The prefixes that start a command anywhere in a log line if they are followed by `[`. The
+/// runners of GitHub Actions and Azure Pipelines interpret `##[...]` and `##vso[...]` in this way.
 pub(crate) const INLINE_PREFIXES: [&str; 2] = ["##", "##vso"];
 
 /// Makes text safe for the log of a job. The runner would take a line that starts with `::`, or
@@ -120,16 +121,18 @@ pub fn disarm(text: &str) -> String {
     disarmed
 }
 
-/// Returns an error for each case that did not succeed with notices at its other lines, and a warning
-/// or notice for the plan warnings and notes of the others.
+/// Returns the annotations for one file. A case that did not succeed gets an error, and a notice at
+/// each other source line that is involved in its violation. A case that succeeded gets a warning
+/// if its result depends on the query plan, and a notice for each of its notes.
 pub fn annotations(file: &FileReport) -> Vec<Annotation> {
     let all = results(file).into_iter();
     all.flat_map(|(annotation, violation)| annotation.with_other_lines(violation))
         .collect()
 }
 
-/// Returns one annotation for each thing to report, with the violation that it is about. What several
-/// cases have in common is reported once.
+/// Returns the annotations for the load errors of a file and for the failures, problems, warnings
+/// and notes of its cases. The annotation of a failure is paired with its violation, if it has one.
+/// Identical annotations from several cases are returned only once.
 pub(super) fn results(file: &FileReport) -> Vec<(Annotation, Option<&Violation>)> {
     let mut all = Vec::from_iter(file.errors.iter().map(|e| (from_diagnostic(e), None)));
     for report in &file.cases {
@@ -145,7 +148,8 @@ pub(super) fn results(file: &FileReport) -> Vec<(Annotation, Option<&Violation>)
     distinct
 }
 
-/// Returns the annotations of a case apart from its [`failure`].
+/// Returns the annotations for the problems of a case and, if the case succeeded, for its
+/// plan-dependent warnings and its notes. The annotation for its verdict comes from [`failure`].
 fn remarks(report: &CaseReport) -> Vec<Annotation> {
     let annotation = |level, title: String, message: String| Annotation {
         level,
@@ -168,8 +172,11 @@ fn remarks(report: &CaseReport) -> Vec<Annotation> {
     all
 }
 
-/// Returns the error for a case that did not succeed, unless its problems say everything. A finding
-/// that does not fail is a warning.
+/// Returns the annotation for the verdict of a case: an error if the case did not succeed, or a
+/// warning if it has a finding that `--fail-on` tolerates.
+///
+/// Returns `None` for other successful cases, and if a problem prevented the search. Such a problem
+/// has an annotation of its own.
 fn failure(report: &CaseReport) -> Option<Annotation> {
     let has_more = report.problems.is_empty() || report.exploration().is_some();
     let (file, line) = report.location();

@@ -71,7 +71,9 @@ fn test_case(report: &CaseReport) -> TestCase {
     case
 }
 
-/// Adds a property with the place of each check and act, such as `check` with `views.py:11`.
+/// Adds a JUnit property with the source location of each statement that is blamed for `violation`.
+/// The property is named after the statement's role, such as `check` for the stale read and `act`
+/// for the write that relied on it. Its value is a location such as `views.py:11`.
 pub(crate) fn add_blame(case: &mut TestCase, violation: Option<&Violation>) {
     let blames = violation.map_or_else(Vec::new, BlameView::all);
     for blamed in blames.iter().flat_map(BlameView::statements) {

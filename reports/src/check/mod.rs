@@ -79,7 +79,7 @@ pub struct CaseReport {
     pub pinned: Vec<ReplayReport>,
     /// The number of pinned schedules, including those that could not be run.
     pub pinned_count: usize,
-    /// What kept a part of the case from being checked.
+    /// The errors that prevented a part of the case from being checked.
     pub problems: Vec<Problem>,
     /// How to replay the counterexample, usually a command line.
     pub replay_hint: Option<String>,
@@ -173,7 +173,8 @@ impl CaseReport {
             .fold(Status::Pass, Status::max)
     }
 
-    /// Returns the result of the search, if it reached a verdict.
+    /// Returns the result of the search, or `None` if there was nothing to explore or the search
+    /// failed.
     pub fn result(&self) -> Option<&CaseResult> {
         self.result.as_deref()
     }
@@ -188,8 +189,9 @@ impl CaseReport {
         self.exploration()?.verdict.violation()
     }
 
-    /// Returns the file and the one-based line at which to report the case: those of its
-    /// counterexample if they are known, or else its own file and [`line`](Self::line).
+    /// Returns the file and the one-based line at which to report the case. This is the source line
+    /// that is blamed for its counterexample, if one is known. Otherwise it is the case's own file,
+    /// with the [`line`](Self::line) of the violated property.
     pub fn location(&self) -> (&str, Option<usize>) {
         match self.violation().and_then(blame::location) {
             Some(frame) => (&frame.path, Some(frame.line as usize)),
@@ -197,12 +199,14 @@ impl CaseReport {
         }
     }
 
-    /// Returns the scope of a search that found no violation.
+    /// Returns a line that describes what the search covered, such as its server, processes and
+    /// bounds. Returns `None` unless the search finished without finding a violation.
     fn scope(&self) -> Option<String> {
         let Exploration { verdict, scope, .. } = self.exploration()?;
         let found_nothing = match verdict {
             Verdict::Holds => true,
-            // A random search or a live check that finds nothing meets the expectation `holds`.
+            // A random search and a check of workers that never exit cannot be exhaustive. If they
+            // find nothing, their verdict is `incomplete`, but it meets the expectation `holds`.
             Verdict::Incomplete(_) => scope.random_runs.is_some() || verdict.is_clean_sample(),
             _ => false,
         };

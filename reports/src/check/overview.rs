@@ -78,7 +78,9 @@ pub fn failures(run: &RunReport, path_width: usize, options: &RenderOptions) -> 
     format!("{heading}\n{}\n\n", lines.join("\n"))
 }
 
-/// Cases that a file's line counts together. The strings are compact scopes.
+/// A category of cases that the line of a file counts together, as in `2 hold (2 processes)`. The
+/// strings are the results of [`compact_scope`], so cases with different bounds are counted
+/// separately.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     Other(Status),
@@ -145,7 +147,8 @@ fn accepted<'a>(cases: impl Iterator<Item = &'a CaseReport>) -> Option<String> {
     (count > 0).then(|| format!("{} accepted", pluralize(count as u64, "finding")))
 }
 
-/// The scope that a file's line does not repeat.
+/// Returns the default bounds of a search. The line of a file mentions only the bounds that differ
+/// from these.
 fn default_scope() -> Scope {
     Scope {
         plans: Some(0),
@@ -156,7 +159,8 @@ fn default_scope() -> Scope {
 /// Returns the number of processes, and the parts of `scope` that differ from the default.
 fn compact_scope(scope: &Scope, database: Dialect) -> String {
     let mut rest = Scope {
-        // Alternative plans and a delayed purge only add to what a verdict covers.
+        // Searching alternative query plans or a delayed InnoDB purge can only strengthen a
+        // verdict, so neither needs to be mentioned.
         plans: scope.plans.map(|_| 0),
         delayed_purge: false,
         ..scope.clone()
@@ -176,8 +180,9 @@ fn compact_scope(scope: &Scope, database: Dialect) -> String {
     parts.join(", ")
 }
 
-/// Counts the distinct notes and the warnings of the cases that succeeded. The other cases are
-/// shown in full.
+/// Returns counts such as `2 notes` and `1 plan warning` for the cases that succeeded, whose
+/// details are not printed. Identical notes count once. The other cases are not counted, because
+/// they are printed in full.
 fn hidden_remarks(cases: &[CaseReport]) -> Vec<String> {
     let hidden = || cases.iter().filter(|case| case.status().is_success());
     let notes: BTreeSet<&String> = hidden().flat_map(CaseReport::notes).collect();
@@ -211,7 +216,8 @@ pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
         for (_, scope) in &scopes {
             defaults.add_used(scope);
         }
-        // The number of alternative plans has no default. SQLite's statements get their own clause.
+        // The number of alternative plans has no default that could be stated. The preemption bound
+        // does not apply to SQLite, which gets the clause "atomic statements on SQLite" instead.
         defaults.set_used(BoundKind::Plans, false);
         if scopes
             .iter()

@@ -20,7 +20,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_');
 
-/// Returns the path by which the reader of the log knows a file, or `None` if there is no such file.
+/// A function that converts a file's path to the path to write into the SARIF log. It returns
+/// `None` if there is no such file, and the location is then omitted.
 pub type Resolver<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Renders the log as one line of JSON. It has the same results as the [annotations](github::annotations).
@@ -105,7 +106,8 @@ fn rule(violation: &Violation) -> String {
     }
 }
 
-/// Returns the location of a check or an act, with a message that describes it.
+/// Returns the SARIF location of a statement that is blamed for a violation, such as a stale read,
+/// with a message that describes the statement. Returns `None` if its source line is unknown.
 fn blamed_location(blamed: &StatementView, resolve: Resolver<'_>) -> Option<Value> {
     let place = blamed.place.as_ref()?;
     let mut found = location(&place.path, Some(place.line as usize), resolve)?;
@@ -113,7 +115,8 @@ fn blamed_location(blamed: &StatementView, resolve: Resolver<'_>) -> Option<Valu
     Some(found)
 }
 
-/// Returns the locations of the statements that break a stated property, in the order of the run.
+/// Returns the SARIF locations of the statements that violate a property which the user has
+/// defined, in the order in which they ran.
 fn offending_locations(violation: &Violation, resolve: Resolver<'_>) -> Vec<Value> {
     let steps = offending_steps(violation).into_iter();
     let steps = steps.filter_map(|(event, frame)| {
@@ -127,7 +130,8 @@ fn offending_locations(violation: &Violation, resolve: Resolver<'_>) -> Vec<Valu
     steps.collect()
 }
 
-/// Square brackets would begin a link (section 3.11.6).
+/// Returns a SARIF message object. Square brackets are escaped, because they would start an
+/// embedded link (SARIF 2.1.0, section 3.11.6).
 fn message(text: &str) -> Value {
     json!({ "text": text.trim_end().replace('[', "\\[").replace(']', "\\]") })
 }

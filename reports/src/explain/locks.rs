@@ -89,7 +89,8 @@ fn can_block(lock: &LockEntry) -> bool {
     lock.is_granted && lock.mode != "SIReadLock"
 }
 
-/// Returns the notable locks that a session holds in `state` but not in `other`.
+/// Returns the locks that session `id` holds in `state` but not in `other`, except for the
+/// [routine](is_routine) locks that nearly every transaction takes.
 fn held_only_in<'a>(
     state: &'a ServerState,
     other: &ServerState,
@@ -144,7 +145,9 @@ fn index_range(state: &ServerState, range: &IndexRange) -> Option<Phrase> {
     Some(phrase![part, " in ", index])
 }
 
-/// Remarks on a new PostgreSQL row lock that is shared with others or that bypassed the queue.
+/// Returns remarks on a PostgreSQL row lock that a step has just acquired. One says that the lock
+/// is shared with other sessions through a multixact. Another says that it was granted ahead of a
+/// session that was already waiting for the row.
 fn row_lock_remark(
     trace: &Trace,
     before: &ServerState,
@@ -259,7 +262,8 @@ pub(super) fn is_inserting(state: &ServerState, id: SessionId) -> bool {
     range.is_some_and(|range| range.is_insert_intention)
 }
 
-/// Like [`target`], but names a row by its key, and only the gap of a lock if `only_gap` is set.
+/// Like [`target`], but names a locked row by its primary key instead of its physical location. For
+/// an InnoDB index lock, names only the gap if `only_gap` is set, and otherwise only the record.
 pub(super) fn named_target(state: &ServerState, lock: &LockEntry, only_gap: bool) -> Phrase {
     if let Some(range) = &lock.range {
         let part = IndexRange {

@@ -32,8 +32,9 @@ pub(crate) use table_locks::has_table_wait;
 /// Why a run violates its property. Both parts are empty if nothing could be derived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
-    /// The headline of the finding, and then the pattern of a bug and its meaning in this run. It has no
-    /// final period.
+    /// The headline, without a final period. It starts with the kind of finding, if there is one,
+    /// and continues with the bug pattern and what it means in this run. An example is `Done twice.
+    /// Check then act: worker-1 continued with data that was out of date`.
     pub headline: Option<Phrase>,
     /// The pattern that the explanation names.
     pub pattern: Option<Pattern>,
@@ -100,8 +101,11 @@ impl Explanation {
     }
 }
 
-/// Returns the pattern of a run that is for review, if its stale read is known. A "check then" pattern
-/// claims that the read was a check on which the program relied, and only the author knows that.
+/// Returns the bug pattern to suggest for a run that is only for review, and so may be harmless.
+/// Returns `None` unless a read is known to have missed a change.
+///
+/// The patterns "check then act" and "check then insert" are never suggested. They would claim that
+/// the program relied on the read as a check, which only its author can know.
 fn possible_pattern(cause: &Cause) -> Option<Pattern> {
     let has_stale_read = cause.facts.iter().any(|f| matches!(f, Fact::Missed { .. }));
     cause.pattern.filter(|pattern| {
@@ -120,7 +124,8 @@ pub(crate) fn process(label: &str) -> &str {
     label.split('/').next().unwrap_or(label)
 }
 
-/// Returns whether a run begins with the start of a program, as those of the live mode do.
+/// Returns whether a run is one of workers that never exit. Such a run is recognized by its first
+/// event other than a clock advance, which is the start of a program.
 pub(crate) fn is_of_workers<'a>(frames: impl IntoIterator<Item = &'a Frame>) -> bool {
     let mut frames = frames.into_iter();
     let first = frames.find(|frame| !matches!(frame.kind, EventKind::Advance(_)));
@@ -136,7 +141,8 @@ pub(crate) fn is_same_version(a: &RowVersion, b: &RowVersion) -> bool {
         && a.values == b.values
 }
 
-/// A trace, with the frame of each step that its facts mention.
+/// Turns the facts that explain a violation into sentences. `frames` has the event of each step of
+/// the run, and `trace` has the facts and the server's states.
 struct Narrator<'a> {
     frames: Vec<&'a Frame>,
     trace: &'a Trace,
@@ -187,11 +193,12 @@ fn changed(change: &Change) -> Phrase {
     ]
 }
 
-/// Describes how `writer` changes the rows of a check. `is_between` is whether it does so after the check
-/// and before the act.
+/// Describes the write with which the session `writer` made the result of another session's read
+/// (the check) stale. `is_between` is whether the write came after the check and before the
+/// statement that relied on it. If not, the write is described as one that the check did not see.
 pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> Phrase {
     let what = match change.kind {
-        // The key of a new row is usually generated, and tells nothing.
+        // The key of a new row is usually generated and would mean nothing to the reader.
         ChangeKind::Insert => phrase![" inserts a row into ", code(&change.table)],
         _ => phrase![present_verb(change), row(&change.table, &change.key)],
     };
@@ -202,7 +209,8 @@ pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> P
     }
 }
 
-/// Says that a process, whose label may be unknown, reads between two writes of another.
+/// Says that a process runs between two writes of another process, and so sees the first write but
+/// not the second. `reader` is the label of the reading process, if it is known.
 pub(crate) fn onlooker(reader: Option<&str>) -> Phrase {
     let what = " runs in between, and sees only the first";
     match reader {
@@ -218,7 +226,8 @@ impl Narrator<'_> {
 
     fn headline(&self, cause: &Cause) -> Option<Phrase> {
         let pattern = cause.pattern?;
-        // Who missed something, lost a lease or failed.
+        // Find the step of the session that the headline is about, such as the one that missed a
+        // change, lost its lease or failed.
         let first = cause.facts.iter().find_map(|fact| match fact {
             Fact::Missed { read: step, .. }
             | Fact::Preceded { read: step, .. }
@@ -327,7 +336,8 @@ impl Narrator<'_> {
                 other_read,
                 change,
             } => self.preceded(*read, *other_read, change)?,
-            // A stale read has this fact only for a row with a later generated key.
+            // In a stale read, this fact is present only if the query missed one row but saw
+            // another that has a larger generated key.
             Fact::Saw { change, .. } if self.trace.cause.pattern == Some(Pattern::StaleRead) => {
                 phrase![
                     "The query did see that ",
@@ -380,7 +390,8 @@ impl Narrator<'_> {
                 phrase!["The ", self.noun, " occurred after ", list(steps)]
             }
             Fact::Waits { .. } => self.table_wait(fact).or_else(|| self.wait(fact))?,
-            // The clock advances between all the polls of workers, so no one advance is the cause.
+            // Workers that never exit sleep between their polls, so the clock advances many times.
+            // The sentence gives the total time instead of blaming a single advance.
             Fact::Expired {
                 claim, takeover, ..
             } if is_of_workers(self.frames.iter().copied()) => phrase![
@@ -425,7 +436,9 @@ impl Narrator<'_> {
         phrase![self.actor(takeover), action]
     }
 
-    /// Words a [`Fact::Preceded`].
+    /// Describes a [`Fact::Preceded`]: step `read` read a row before another process made `change`
+    /// to it, and the violation would not occur if the read came after the change. `other_read` is
+    /// the step in which that other process read the same row, if it did.
     fn preceded(&self, read: usize, other_read: Option<usize>, change: &Change) -> Option<Phrase> {
         let reader = self.actor(read);
         let writer = self.actor(change.step);
@@ -466,7 +479,8 @@ impl Narrator<'_> {
         })
     }
 
-    /// Words a fact that gives the reason for the result or the effect of one statement.
+    /// Describes a fact that explains the result or the effect of a single statement, such as why
+    /// an `UPDATE` affected no row. Returns `None` for other facts.
     fn result(&self, fact: &Fact) -> Option<Phrase> {
         let by_author = |change: &Change| phrase![self.actor(change.step), " ", changed(change)];
         let statement = |at: usize| phrase!["The statement of ", self.actor(at), " ", step(at)];
@@ -572,7 +586,8 @@ impl Narrator<'_> {
         let object = locks::named_target(state, state.locks.get(lock)?, false);
         let fate = self.pooled_lock_fate(fact).unwrap_or_else(|| match fate {
             LockFate::Kept => ", and never released it".into(),
-            // A state later than the second request is the one after a release.
+            // If the fact refers to a state after the second acquisition, that is the state after a
+            // release which left the lock held.
             LockFate::Retaken(at) if index > at => phrase![
                 " and again ",
                 step(at),

@@ -1,4 +1,5 @@
-//! Words the causes in which a session-level advisory lock has failed behind a transaction pooler.
+//! Explains violations that occur because a session-level advisory lock was taken through a
+//! transaction pooler such as PgBouncer.
 
 use rowlock_model::cause::{Fact, LockFate};
 use rowlock_model::inspection::Trace;
@@ -10,14 +11,16 @@ use super::{Narrator, Phrase, step};
 /// How an advisory lock on a server connection of a pooler has failed.
 #[derive(Clone, Copy)]
 enum PooledLock {
-    /// One client got it in the step `taken`, and another in the step `again`.
+    /// Two clients held the lock at once, because the pooler gave both the same server connection.
+    /// One acquired it in the step `taken`, and the other in the step `again`.
     Shared { taken: usize, again: usize },
-    /// It remains on a server connection that has no client.
+    /// The lock is still held by a server connection that no client is using.
     Abandoned,
 }
 
 impl PooledLock {
-    /// Recognizes the facts that cannot occur on direct connections. `actor` returns the session of a step.
+    /// Returns how the lock of `fact` failed, if it did so in a way that is possible only behind a
+    /// pooler. `actor` returns the label of the session that ran a step.
     fn of<'a>(
         fact: &Fact,
         trace: &Trace,

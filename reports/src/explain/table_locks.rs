@@ -16,7 +16,8 @@ fn noun(lock: &LockEntry) -> &'static str {
     }
 }
 
-/// Returns a wait for a table lock, and the lock that is in its way.
+/// If `fact` is a wait for a table lock or a metadata lock, returns the wait and the lock that
+/// blocks it.
 fn table_wait<'a>(trace: &'a Trace, fact: &Fact) -> Option<(ResolvedWait<'a>, &'a LockEntry)> {
     let wait = trace.wait(fact)?;
     let obstacle = wait.obstacle?;
@@ -30,7 +31,8 @@ pub(crate) fn has_table_wait(trace: &Trace) -> bool {
 }
 
 impl Narrator<'_> {
-    /// Says who is queued behind whom.
+    /// Returns the headline for a lock queue: a session waited behind another session's request for
+    /// a table lock, which had not been granted either.
     pub(super) fn queue_headline(&self, cause: &Cause) -> Option<Phrase> {
         let mut waits = cause.facts.iter().filter_map(|f| table_wait(self.trace, f));
         let (wait, obstacle) = waits.find(|(wait, _)| wait.taken.is_none())?;
@@ -60,7 +62,8 @@ impl Narrator<'_> {
         Some(phrase![sessions, " lock ", tables, " in different orders"])
     }
 
-    /// Names the sessions of a deadlock between a concurrent index build and a request for its table.
+    /// Returns the headline for a deadlock in which a concurrent index build waits for a
+    /// transaction, while that transaction waits for the build's lock on the table.
     pub(super) fn index_build_headline(&self, cause: &Cause) -> Option<Phrase> {
         let mut waits = cause.facts.iter().filter_map(|fact| self.trace.wait(fact));
         let build = waits.find(|wait| wait.obstacle.is_some_and(|l| l.kind == "virtualxid"))?;
@@ -77,7 +80,8 @@ impl Narrator<'_> {
         ])
     }
 
-    /// Says when a lock was granted that the step `asked` has asked for.
+    /// Says when `lock`, which was requested in the step `asked`, was granted. The result is
+    /// `taken in step 3`, or after a wait `requested in step 3 and granted in step 5`.
     fn acquisition(&self, lock: &LockEntry, asked: usize) -> Phrase {
         let mut later = self.trace.states.iter().skip(asked + 1);
         match later.position(|state| state.locks.contains(lock)) {
@@ -91,7 +95,8 @@ impl Narrator<'_> {
         }
     }
 
-    /// Words a wait, if it is for a table lock.
+    /// Describes who waited for which table lock or metadata lock, and who blocked it. Returns
+    /// `None` if `fact` is not such a wait.
     pub(super) fn table_wait(&self, fact: &Fact) -> Option<Phrase> {
         let (wait, obstacle) = table_wait(self.trace, fact)?;
         let request = match wait.wanted {
@@ -103,7 +108,8 @@ impl Narrator<'_> {
                 " ",
                 code(&wanted.mode)
             ],
-            // The server has refused the request at once, so no state has it.
+            // The server rejected the lock request immediately, so no recorded state shows its
+            // mode.
             None => phrase![" asked ", step(wait.step), " for a stronger lock"],
         };
         let blocker = who(self.trace, wait.blocker);

@@ -1,4 +1,5 @@
-//! Says why SQLite refused the write lock to a connection that had read the file.
+//! Explains why SQLite failed with "database is locked" when a connection that had read the file
+//! tried to write to it.
 
 use rowlock_model::cause::{Pattern, UpgradeObstacle};
 
@@ -6,7 +7,9 @@ use super::sentence::{Phrase, code, phrase};
 use super::{Narrator, step};
 
 impl Narrator<'_> {
-    /// Words a [`Fact::NotUpgraded`](rowlock_model::cause::Fact::NotUpgraded).
+    /// Describes a [`Fact::NotUpgraded`](rowlock_model::cause::Fact::NotUpgraded): a connection
+    /// took SQLite's read lock in step `read`, and could not upgrade it to the write lock in step
+    /// `write` because of `obstacle`. The description ends with advice on how to avoid that.
     pub(super) fn not_upgraded(
         &self,
         read: usize,

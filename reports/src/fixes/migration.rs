@@ -6,7 +6,8 @@ use super::words::STATEMENT_WIDTH;
 use super::{Change, Fix, MigrationNeed, Orm, Sender, Unchecked};
 use crate::shorten::shorten;
 
-/// Names a statement of a migration. One line of a program can send several, so the name has its text.
+/// Names a statement of a migration. One source line can send several statements, so the name
+/// includes the shortened SQL as well as the location.
 fn name(sender: &Sender) -> String {
     match (&sender.step, sender.locations.first()) {
         (None, Some(place)) => format!("`{}` at {place}", shorten(&sender.sql, STATEMENT_WIDTH)),
@@ -14,7 +15,8 @@ fn name(sender: &Sender) -> String {
     }
 }
 
-/// Returns whether it is a change to a transaction that changes the schema.
+/// Returns whether `change` is a fix for a transaction that changes the schema, as opposed to one
+/// that only locks or empties a table.
 pub(super) fn is_of_schema(change: &Change) -> bool {
     match *change {
         Change::TableLocks { changes_schema, .. } | Change::LockTimeout { changes_schema, .. } => {
@@ -45,7 +47,8 @@ pub(super) fn instruction(fix: &Fix, summary: &str) -> String {
             (None, false) => format!(" before {place}"),
         };
     }
-    // The whole migration cannot be repeated, since its earlier transactions have been committed.
+    // The advice never asks to retry the whole migration, because its earlier transactions have
+    // already been committed.
     let is_for_one_statement = is_timeout
         && fix
             .statements
@@ -77,7 +80,8 @@ pub(super) fn sql(fix: &Fix) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns how to add those statements in the migration tool of an ORM.
+/// Returns how to add the statements of `fix` to a migration in Django or Alembic. Returns `None`
+/// for other ORMs, and if the fix cannot be expressed as a separate operation of the migration.
 pub(super) fn edit(fix: &Fix, orm: Orm) -> Option<String> {
     let statement = fix
         .statements
@@ -93,7 +97,9 @@ pub(super) fn edit(fix: &Fix, orm: Orm) -> Option<String> {
     };
     Some(match (&statement.after, orm) {
         (None, _) => format!("add {call} as the first {place}"),
-        // One operation can send several statements, and Django defers some to the end of the migration.
+        // The fix has to surround one statement, which a separate operation cannot do reliably. One
+        // operation can send several statements, and Django defers some to the end of the
+        // migration.
         (Some(_), _) if !statement.adds_transaction => return None,
         (Some(_), Orm::Django) => {
             format!("add {call} before it, in a migration with atomic = True")
@@ -102,7 +108,8 @@ pub(super) fn edit(fix: &Fix, orm: Orm) -> Option<String> {
     })
 }
 
-/// Returns a sentence on what the change costs or leaves, which its trial cannot show.
+/// Returns a sentence on the drawbacks or limits of a fix for a migration, which the search that
+/// verified the fix cannot show. For example, requests queue behind a `LOCK TABLE` that is waiting.
 pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
     Some(match fix.change {
         Change::TableLocks {
@@ -135,7 +142,8 @@ pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
     })
 }
 
-/// Returns a sentence on a deadlock that a change to an earlier transaction cannot prevent.
+/// Returns the remark that the advised change was tried, and that a later transaction of the same
+/// migration then deadlocked. `sender` is the first locking statement of that later transaction.
 pub(super) fn later_deadlock(sender: &Sender) -> String {
     format!(
         "A trial of such a change ended in another deadlock, in the later transaction of {}. Change \
@@ -144,7 +152,9 @@ pub(super) fn later_deadlock(sender: &Sender) -> String {
     )
 }
 
-/// Returns the summary of some advice, the rest of its sentence, and a hint.
+/// Returns the text of the advice for a migration in three parts: a short summary in the
+/// imperative, the words that complete it to a sentence, and a further hint. `table` is the table's
+/// name as it is to be displayed.
 pub(super) fn need(
     need: MigrationNeed,
     advice: &Unchecked,

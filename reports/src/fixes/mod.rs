@@ -1,4 +1,11 @@
-//! The fix for a finding, or the advice that takes its place, as text and JSON.
+//! The fix for a finding, as text and JSON.
+//!
+//! A fix is *checked* by a *trial*: the case is searched again with the change applied to its
+//! statements. If no change passes its trial, the report gives *unchecked* advice instead.
+//!
+//! Fixes refer to the *check* and the *act* of a race. The check is the read whose result went
+//! stale, such as the `SELECT` of a balance. The act is the write that relied on that result, such
+//! as the `UPDATE` that withdraws the money.
 
 mod migration;
 mod spelling;
@@ -16,35 +23,41 @@ use crate::layout::wrap;
 use crate::style::paint;
 use crate::terminal::{Case, RenderOptions};
 
-/// The checked fix or the advice for a finding.
+/// The result of looking for a fix for one finding: a change that a new search has verified, or
+/// else advice that has not been verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Fixes {
-    /// The change that has passed its trial. There is at most one, except that a scan keeps another in
-    /// reserve for an index until its last test has ended.
+    /// The change that a new search has verified, if any. It can have two elements during a scan:
+    /// if the first is a unique index, the second is kept as a fallback until all tests have run,
+    /// because the rows of a later test may violate the index.
     pub found: Vec<Fix>,
-    /// What needs protection. It is shown only if no change was found.
+    /// Advice that has not been verified by a search. It is shown only if `found` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<Unchecked>,
-    /// Why a unique index that had passed its trial was withdrawn.
+    /// Why a scan withdrew a unique index, although a search had shown that the index removes the
+    /// race.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objection: Option<Objection>,
-    /// A statement of a later transaction of the migration, which has deadlocked in the trial of a change.
+    /// Set if a change to one transaction of a migration was tried, and a later transaction of the
+    /// same migration then deadlocked. It is the first locking statement of that later transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub later_deadlock: Option<Sender>,
-    /// The number of changes that were searched.
+    /// The number of changes that were tried, each with a search of its own.
     pub tried: u32,
-    /// Those among them that have not passed.
+    /// The changes that were tried and turned out not to be fixes.
     #[serde(skip)]
     pub rejected: Vec<Change>,
     /// Whether a limit has kept some change from being searched completely.
     pub is_cut_short: bool,
-    /// Whether the time limit has done so.
+    /// Whether the search for a fix was cut short by the time limit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_out_of_time: bool,
-    /// Whether the user has stopped the trials, as with Ctrl-C.
+    /// Whether the search for a fix was cut short by the user, for example with Ctrl-C.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
-    /// Whether a scan with a time budget has left the trials to a later race, which has not taken place.
+    /// Whether no fix has been tried, because the finding comes from the quick first search of a
+    /// scan with a time budget. Fixes are tried in the later, complete search of that race, which
+    /// has not run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,
     /// The ORMs that have sent the statements on which the violation depends. If no call stack is
@@ -52,7 +65,9 @@ pub struct Fixes {
     pub orms: Vec<Orm>,
 }
 
-/// A change with which a complete search finds nothing but other races, and which keeps the serial outcomes.
+/// A change that has been verified to remove a race. A search with the change found no violation,
+/// except those of other races, and the processes still have the same outcomes when they run one
+/// after another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fix {
     /// What is changed.
@@ -60,22 +75,26 @@ pub struct Fix {
     pub change: Change,
     /// The statements that are changed. Empty for an index and for an isolation level.
     pub statements: Vec<ChangedStatement>,
-    /// The code and class of each error that the change raises and the program must deal with.
+    /// The code and class of each error that can occur only with the change, such as a duplicate
+    /// key or a serialization failure. The program must handle it or retry.
     pub new_errors: Vec<(String, ErrorClass)>,
-    /// The number of states of the search.
+    /// The number of states in the search that verified the change.
     pub states: u64,
-    /// The number of its runs, if it was made on a real server. Its result is then weaker than `holds`.
+    /// The number of runs in the search that verified the change, if that search used a real
+    /// server. Such a search covers less than one on the simulator, because it cannot pause inside
+    /// a statement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<u64>,
-    /// Whether those runs covered only the orders that interrupt one request once, and looked only for
-    /// this violation and for new ones.
+    /// Whether the search that verified the change was limited to the orders in which one request
+    /// is interrupted once. Such a search looks only for the original violation and for new ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_bounded: bool,
     /// The description of another race of the same processes that the change leaves, if there is one.
     /// There may be more such races.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining: Option<String>,
-    /// A sentence on what that server could not explore, and where a violation may therefore remain.
+    /// If the change was verified on a real server, a clause that names the behavior which the
+    /// server could not explore, such as a race inside a statement. A violation may remain there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_out: Option<String>,
 }
@@ -91,14 +110,16 @@ pub enum Change {
     },
     /// A transaction takes SQLite's write lock when it begins.
     BeginImmediate {
-        /// A statement for every new connection that makes it wait for that lock, if one is added.
+        /// A statement to run on every new connection so that it waits for the write lock instead
+        /// of failing, such as `PRAGMA busy_timeout = 5000`. It is `None` if the fix adds none.
         connect: Option<String>,
     },
-    /// The row that the rows of a query belong to is locked before the query.
+    /// A parent row is locked before the query that reads its child rows. For example, the `team`
+    /// row is locked before the members with that `team_id` are counted.
     ParentLock {
-        /// The table of that row.
+        /// The table of the parent row.
         table: String,
-        /// The column by which it is found.
+        /// The column by which the parent row is found, such as `id`.
         key: String,
     },
     /// A statement locks its rows in a fixed order.
@@ -110,7 +131,7 @@ pub enum Change {
     UniqueIndex {
         /// The statement that creates it.
         sql: String,
-        /// What it demands.
+        /// The table, columns and conditions of the index.
         #[serde(skip)]
         uniqueness: Uniqueness,
     },
@@ -121,9 +142,11 @@ pub enum Change {
     },
     /// A migration takes its table locks before anything else.
     TableLocks {
-        /// The tables, in the order of the statements.
+        /// The tables to lock, in the order in which the added statements lock them.
         tables: Vec<String>,
-        /// Whether it fails if one is not free. Otherwise it takes them in the order of the requests.
+        /// Whether the locks are taken with `NOWAIT`, so that the migration fails if one is not
+        /// free. Otherwise the migration waits for them, and avoids the deadlock by locking the
+        /// tables in the same order as the application's requests.
         is_nowait: bool,
         /// Whether the migration already has a `lock_timeout` when it deadlocks.
         #[serde(skip)]
@@ -147,7 +170,9 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the code of the error with which it makes a migration give up on a lock, if it does.
+    /// Returns the error code that a migration gets if this change makes it stop waiting for a
+    /// lock: `55P03` on PostgreSQL, or `1205` on MySQL and MariaDB. Returns `None` if the change
+    /// adds neither `NOWAIT` nor a timeout.
     pub fn lock_error(&self) -> Option<&'static str> {
         match self {
             Change::TableLocks {
@@ -163,7 +188,8 @@ impl Change {
     }
 }
 
-/// The demand of a unique index: no two rows that pass its filters are equal in all its columns.
+/// The rule that a unique index enforces: no two rows that satisfy all the `filters` are equal in
+/// all the `columns`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Uniqueness {
     /// The name of the table.
@@ -179,11 +205,12 @@ pub struct Uniqueness {
 /// A condition of a partial index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    /// The name of the column that it tests, in lowercase.
+    /// The name of the column that the condition tests, in lowercase.
     pub column: String,
-    /// The values that pass, as text without quotes. `None` stands for `IS NULL`.
+    /// The values that satisfy the condition, as text without quotes. `None` means that the
+    /// condition is `IS NULL`.
     pub values: Option<Vec<String>>,
-    /// Whether `NOT` precedes it.
+    /// Whether the condition is negated, as in `NOT IN` or `IS NOT NULL`.
     pub is_negated: bool,
 }
 
@@ -191,56 +218,73 @@ pub struct Filter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Objection {
-    /// The rows of a test violate it.
+    /// The rows that some test has in the table would violate the index.
     Duplicates,
-    /// A request inserts into the table without having searched it by those columns.
+    /// Some request inserts into the table without first searching it by the indexed columns. The
+    /// application may therefore allow duplicates there, which the index would reject.
     InsertWithoutCheck,
-    /// The rows of some tests were not recorded.
+    /// The rows of some tests were not recorded, so it is unknown whether they would violate the
+    /// index.
     UnknownRows,
 }
 
-/// Advice that follows from the check and the act of a finding, but has not been tried.
+/// Advice that has not been verified by a search. It is derived from the two statements that are
+/// blamed for a finding: the *check*, a read whose result went stale, and the *act*, the write that
+/// relied on that result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Unchecked {
     /// What the code must achieve.
     pub need: Need,
-    /// The table of the check, if it is known.
+    /// The table that the stale read queried, or that the advice for a migration concerns, if it is
+    /// known.
     pub table: Option<String>,
-    /// The check, or the first statement of a migration that takes a lock.
+    /// The read whose result went stale. For a migration, the first of its statements that takes a
+    /// lock.
     pub check: Sender,
-    /// The act, or the statement of a migration that waits or came last.
+    /// The write that relied on the stale read. For a migration, the statement that waits for a
+    /// lock, or else its last one.
     pub act: Sender,
 }
 
-/// The kinds of [`Unchecked`] advice.
+/// What the code must achieve, according to [`Unchecked`] advice. The *check* is the read whose
+/// result went stale, and the *act* is the write that relied on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Need {
-    /// A unique index already rejects the act, and the code must expect that.
+    /// The write failed on an existing unique index, because another request had inserted the same
+    /// row since the check for it. The code must handle that error.
     HandleDuplicate,
-    /// The act has a key that it computed from the check, and must be repeated if that is taken.
+    /// The write failed with a duplicate key that was computed from an earlier read, such as the
+    /// highest number plus one. The code must repeat the read and the write.
     RetryDuplicate,
-    /// The row of the check, which the act writes, must not change until then.
+    /// The code reads one row and later writes that same row. The row must not change in between.
     KeepRows,
-    /// The rows of the check must not change until the act, which is not known to write just those.
+    /// The rows that the code reads must not change until the write that relies on them. Unlike
+    /// with `KeepRows`, that write may be to other rows, so adding a condition to it may not help.
     KeepOtherRows,
-    /// The check locks its rows, but outside a transaction, so the lock ends before the act.
+    /// The read locks its rows, but runs outside a transaction. The lock is therefore released
+    /// before the write that relies on it, and both need to be in one transaction.
     KeepLock,
-    /// No row that the check would find may be added until the act.
+    /// No row that matches the condition of the read may be inserted until the write that relies on
+    /// its absence.
     KeepAbsent,
-    /// The check reads a session or a cache, and must become atomic with the act.
+    /// The value that is read is kept in a web session or a cache, which a row lock cannot protect.
+    /// It must be checked and changed in one atomic step.
     SharedRow,
-    /// A query must see a write of its own process without those that others make after it.
+    /// A process writes and then reads, and the read also sees a write that another process made in
+    /// between. The write and the read must become atomic.
     ReadWithWrite,
-    /// Others must see both of two writes, or neither.
+    /// A process makes two writes, and another process saw only the first. The writes must become
+    /// visible together.
     WriteTogether,
-    /// The locks of a deadlock must be taken in one order.
+    /// The transactions of a deadlock must take their locks in the same order.
     LockOrder,
     /// A transaction on SQLite must take the write lock before it reads.
     BeginImmediate,
-    /// On SQLite, a check and its act must be in one transaction that has the write lock from its start.
+    /// On SQLite, a read and the write that relies on it must be in one transaction that starts
+    /// with `BEGIN IMMEDIATE`.
     ImmediateTransaction,
-    /// The change must be made to a migration.
+    /// The advice concerns a migration.
     #[serde(untagged)]
     Migration(MigrationNeed),
 }
@@ -249,52 +293,65 @@ pub enum Need {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MigrationNeed {
-    /// A migration must take its table locks first, and in the order of the requests.
+    /// A migration must take its table locks at its start, in the order in which the application's
+    /// requests lock those tables.
     LockTablesFirst,
-    /// The locks that the only statement of a migration takes one by one must be taken before it.
+    /// A migration deadlocks within a single statement that takes several locks, one after another.
+    /// It must take those locks with `LOCK TABLE` before that statement.
     LockBeforeStatement,
     /// A migration must commit between its changes, since `LOCK TABLE` cannot take all of their locks.
     SplitTransaction,
     /// A request must be repeated if a schema change on MySQL or MariaDB makes it a deadlock victim.
     RetryBesideMigration,
-    /// No transaction may wait for a session while that builds or drops an index concurrently.
+    /// No transaction may wait for a session that is building or dropping an index concurrently.
+    /// That session waits for older transactions to end, so they would deadlock.
     EndOlderTransactions,
     /// A migration must not wait long for a table lock, because others queue behind it.
     LimitLockWait,
-    /// The same for a metadata lock.
+    /// On MySQL or MariaDB, a migration must not wait long for a metadata lock, because other
+    /// sessions queue behind it.
     LimitMetadataLockWait,
     /// A migration must release its table lock soon.
     HoldBriefly,
-    /// The part of a migration that has not got its lock must run again.
+    /// The statement or transaction of a migration that did not get its lock must be retried.
     RetryMigration,
-    /// The schema must suit the release that is running until that has been replaced.
+    /// The application code that is still running fails on the new schema. The schema must stay
+    /// compatible with that code until it has been replaced.
     SupportOldRelease,
-    /// An online `ALTER TABLE` must keep writers out, because it cannot apply one of their changes.
+    /// An online `ALTER TABLE` on MySQL or MariaDB failed on a row that was written while it ran.
+    /// It must block writes to the table.
     BuildWithoutWrites,
-    /// No row that a schema change rejects may be written before it, and no table lock can ensure that.
+    /// A `CONCURRENTLY` statement failed on a row that the application had written, such as a
+    /// duplicate for a new unique index. The application must stop writing such rows first. A table
+    /// lock cannot help, because the statement cannot run in a transaction.
     StopRejectedWrites,
-    /// The same, but a table lock from the cleanup of such rows on would do too.
+    /// A schema change failed on a row that the application had written, such as a duplicate for a
+    /// new unique index. Either the application must stop writing such rows first, or the migration
+    /// must lock the table from its cleanup of those rows until the schema change.
     LockBeforeCleanup,
-    /// The same, and so would a constraint that PostgreSQL enforces before it validates it.
+    /// A schema change on PostgreSQL failed on a row that violates a new constraint. The remedies
+    /// of `LockBeforeCleanup` apply. Alternatively, the constraint can be added as `NOT VALID`
+    /// before the cleanup, which rejects new violations without checking the existing rows.
     ConstrainBeforeCleanup,
 }
 
 /// A statement, and the code that sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Sender {
-    /// The name of the process that sends it in the counterexample.
+    /// The name of the process that sends the statement in the counterexample.
     pub process: String,
-    /// The name of its step, in a scenario file.
+    /// The name of the step that sends the statement, if it comes from a scenario file.
     pub step: Option<String>,
-    /// The places in the program that send it in the counterexample, each as `path:line`. The first
-    /// is the one that is blamed.
+    /// The source locations that send the statement in the counterexample, each as `path:line`. The
+    /// first is the location that is blamed for the race. The others send a statement of the same
+    /// form.
     pub locations: Vec<String>,
-    /// The ORM through which the program sends it, if its call stack shows one.
+    /// The ORM through which the program sends the statement, if the call stack shows one.
     pub orm: Option<Orm>,
-    /// Its command.
+    /// The statement's SQL command, such as `SELECT`.
     #[serde(skip)]
     pub verb: Verb,
-    /// Its text, as written in a scenario file or sent by a program.
+    /// The statement's text, as written in a scenario file or sent by a program.
     pub sql: String,
 }
 
@@ -304,23 +361,28 @@ pub struct ChangedStatement {
     /// The statement before the change.
     #[serde(flatten)]
     pub sender: Sender,
-    /// Whether it is a query for rows, as opposed to an aggregate or a write.
+    /// Whether the statement is a query that returns rows of a table, as opposed to an aggregate or
+    /// a write.
     #[serde(skip)]
     pub is_row_query: bool,
-    /// Its new text, if that differs.
+    /// The statement's new text, if the fix changes it.
     pub new_sql: Option<String>,
-    /// The statements to run before it, or if it is a batch with a new text, those that are inserted.
+    /// The statements that the fix adds before this one, separated by semicolons. If this one is a
+    /// multi-statement batch into which they are inserted, `new_sql` contains them too.
     pub before: Option<String>,
-    /// A statement to run directly after it.
+    /// A statement that the fix adds directly after this one, such as `UNLOCK TABLES`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
-    /// Whether it needs a new transaction, which includes the statements that follow it.
+    /// Whether the fix starts a new transaction at this statement, which also includes the
+    /// statements that follow it.
     pub adds_transaction: bool,
-    /// Whether that transaction also includes the transactions that follow it.
+    /// Whether the added transaction is an outer one, which also encloses the transactions that the
+    /// code itself begins and commits later.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub joins_transactions: bool,
-    /// The function that sends it, if that is not the one which acts and it needs a new transaction.
-    /// Other callers of that function may have none.
+    /// The name of the function that sends the query, if the fix adds both a locking clause and a
+    /// transaction, and the write is in another function. Such a helper may have other callers that
+    /// run outside a transaction, so the report suggests a separate locking query.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub getter: Option<String>,
 }
@@ -328,15 +390,16 @@ pub struct ChangedStatement {
 /// The description of a [`Fix`] or of [`Unchecked`] advice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advice {
-    /// Whether it is a checked change that needs neither a retry nor a handler.
+    /// Whether the change was verified by a search and causes no new error that the program would
+    /// have to handle or retry.
     pub is_fix: bool,
     /// Whether the case was searched again with the change.
     pub is_checked: bool,
-    /// A few words in the imperative that name no place, such as `add a unique index`.
+    /// A few words in the imperative, without a source location, such as `add a unique index`.
     pub summary: String,
     /// One sentence in the imperative without a final period, which starts in lowercase.
     pub sentence: String,
-    /// The SQL to use, its spelling in ORMs, and hints.
+    /// Further lines: the SQL to use, how to write the change in the program's ORM, and hints.
     pub details: Vec<String>,
     /// A full sentence that begins with `Checked` or `Not checked`.
     pub evidence: String,
@@ -354,7 +417,8 @@ impl Advice {
 }
 
 impl Fixes {
-    /// Describes the change that was found, or else what needs protection.
+    /// Describes the verified fix or, if none was found, the unverified advice. Returns `None` if
+    /// there is neither.
     pub fn advice(&self) -> Option<Advice> {
         if let Some(fix) = self.found.first() {
             return Some(fix.advice(&self.orms));
@@ -367,7 +431,9 @@ impl Fixes {
         Some(advice)
     }
 
-    /// Returns a clause that says why no fix was found, if there is no [advice](Self::advice) to say so.
+    /// Returns a clause that says why no fix was found, and which changes were tried. Returns
+    /// `None` if there is [advice](Self::advice), which includes that reason itself, or if no fix
+    /// was looked for.
     pub fn shortfall(&self) -> Option<String> {
         let has_advice = !self.found.is_empty() || self.unchecked.is_some();
         let obstacle = self.obstacle().filter(|_| !has_advice)?;

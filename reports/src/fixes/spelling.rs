@@ -1,4 +1,4 @@
-//! How the common ORMs spell a change.
+//! How to write each kind of fix in the common ORMs.
 
 use std::collections::BTreeSet;
 
@@ -6,15 +6,17 @@ use rowlock_model::Isolation;
 
 use super::{Change, Fix, Orm, Sender};
 
-/// What an ORM calls the parts of a change. `TABLE` and `COLUMN` stand for names in the database, and
-/// `Model` for the class of a table.
+/// The code with which one ORM expresses each kind of fix. `TABLE` and `COLUMN` are placeholders
+/// for names in the database, and `Model` represents the class of a table.
 struct Spelling {
     name: &'static str,
-    /// What makes a query `FOR UPDATE`, and `FOR UPDATE OF` its first table, unless that takes raw SQL.
+    /// The code that adds `FOR UPDATE` to a query, and the code that adds `FOR UPDATE OF` its first
+    /// table. It is `None` if the ORM can lock rows only in raw SQL.
     lock: Option<(&'static str, &'static str)>,
-    /// A query that locks one row, in a form that runs at once.
+    /// A query that locks one row. It is written so that it executes immediately, even in an ORM
+    /// whose queries are lazy.
     parent: &'static str,
-    /// Where statements run in one transaction.
+    /// The construct that runs several statements in one transaction.
     transaction: &'static str,
     order: &'static str,
     unique: &'static str,
@@ -173,10 +175,14 @@ pub(super) fn duplicate(orm: Orm) -> String {
     format!("{}: {text}", spelling(orm).name)
 }
 
-/// Returns one line with the edit in the ORM of a fix. If there may be several ORMs, the line has
-/// only the essential part for each. Raw SQL needs no line.
+/// Returns a line that says how to write `fix` in the program's ORM, such as
+/// `Django: .select_for_update()`. Returns `None` if the statements are raw SQL.
+///
+/// The ORM is taken from the call stacks of the changed statements. If those are unknown, `orms`
+/// lists the candidates. With several ORMs, the line has a shortened instruction for each.
 pub(super) fn line(fix: &Fix, orms: &[Orm]) -> Option<String> {
-    // A migration tool is known even without a call stack.
+    // The ORM of a migration can be known without a call stack, from its tool's version table, such
+    // as `django_migrations`.
     let is_of_schema = super::migration::is_of_schema(&fix.change);
     let is_known =
         |sender: &Sender| !sender.locations.is_empty() || (is_of_schema && sender.orm.is_some());

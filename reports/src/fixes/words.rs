@@ -1,4 +1,4 @@
-//! Puts a checked fix, and the advice that takes its place, into words.
+//! Describes a verified fix in words, and the unverified advice that is given if there is no fix.
 
 use rowlock_model::ErrorClass;
 use rowlock_model::redact::mask;
@@ -10,7 +10,7 @@ use super::{
 use crate::layout::pluralize;
 use crate::shorten::{one_line, shorten};
 
-/// The width to which a statement is shortened where it names a place.
+/// The width to which SQL is shortened when a sentence quotes it to identify a statement.
 pub(super) const STATEMENT_WIDTH: usize = 60;
 
 impl Sender {
@@ -31,7 +31,8 @@ impl Sender {
 }
 
 impl Change {
-    /// Returns a few words in the imperative that name no place.
+    /// Returns a few words in the imperative, without a source location, such as
+    /// `add a unique index`.
     pub(super) fn summary(&self) -> String {
         match self {
             Change::Lock { .. } => "lock the rows that are checked".to_owned(),
@@ -121,7 +122,8 @@ impl Fix {
         text
     }
 
-    /// Describes the change. `orms` applies unless the call stacks of its statements are known.
+    /// Describes the fix. The description says how to write it in the ORM that the call stacks of
+    /// its statements show, or in each of `orms` if those stacks are unknown.
     pub fn advice(&self, orms: &[Orm]) -> Advice {
         let mut details = match &self.change {
             Change::UniqueIndex { sql, .. } => vec![sql.clone()],
@@ -196,7 +198,8 @@ impl Unchecked {
                         .to_owned(),
                 ),
             ),
-            // A condition in the write does not stop a write skew, in which each writes another row.
+            // Repeating the condition in the write is not suggested here. It does not prevent a
+            // write skew, in which each request writes a different row.
             Need::KeepOtherRows => (
                 format!("keep the checked rows of {table} from changing"),
                 span,
@@ -280,7 +283,7 @@ impl Unchecked {
 }
 
 impl Fixes {
-    /// Returns why there is no checked fix, as a clause, unless none was looked for.
+    /// Returns a clause that says why there is no verified fix, or `None` if no fix was looked for.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
         Some(match self.objection {
             Some(Objection::Duplicates) => "a unique index would reject rows that the tests have",

@@ -1,4 +1,6 @@
-//! The check and the act of a run side by side, and its wrong rows beside those of a serial run.
+//! Renders two cards of the HTML report. One shows a stale read (the check) beside the write that
+//! relied on it (the act). The other compares the final rows of the run with those of a run in
+//! which the requests ran one after another.
 
 use maud::{Markup, html};
 use rowlock_model::blame::WrongRows;
@@ -9,12 +11,13 @@ use crate::blame::{BlameView, CACHED_VALUE, StatementView};
 use crate::layout::truncate;
 use crate::shorten::{one_line, shorten, without_qualifiers};
 
-/// The width to which a statement is shortened. The player has its whole text.
+/// The width to which a statement is shortened. The step player further down shows its full text.
 const STATEMENT_WIDTH: usize = 240;
 const RESULT_WIDTH: usize = 240;
 const ARGUMENTS_SHOWN: usize = 8;
 
-/// Renders a card for each check with its act.
+/// Renders a card for each pair of blamed statements, such as a stale read and the write that
+/// relied on it.
 pub(super) fn render(view: &View<'_>) -> Markup {
     html! { @for blame in &view.run.blame { (pair(view, blame)) } }
 }
@@ -96,16 +99,18 @@ pub(super) fn wrong_rows(tables: &[WrongRows]) -> Markup {
     }
 }
 
-/// Returns the indexes of the columns of a table. The first, which is nearly always the key, is followed
-/// by those that differ, which a wide table would otherwise hide.
+/// Returns the indexes of a table's columns in the order in which to display them. The first column
+/// stays first, because it is nearly always the key. The columns whose values differ between the
+/// two runs come next, so that they are visible without scrolling in a wide table.
 fn column_order(table: &WrongRows) -> Vec<usize> {
     let mut order = Vec::from_iter(0..table.columns.len());
     order.sort_by_key(|&at| at > 0 && !table.differing.contains(&table.columns[at]));
     order
 }
 
-/// Renders the rows of one run. A value of a column that differs is marked unless `others` has it in the
-/// row with the same key.
+/// Renders `own`, the rows of one run, as a table. `others` has the rows of the run that it is
+/// compared with. In the columns that differ, a value is highlighted unless `others` has the same
+/// value in a row with the same first column.
 fn rows(table: &WrongRows, title: &str, own: &[Vec<String>], others: &[Vec<String>]) -> Markup {
     let order = column_order(table);
     let is_marked = |row: &[String], at: usize| {

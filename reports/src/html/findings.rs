@@ -22,7 +22,8 @@ pub(super) fn tone(level: Level) -> &'static str {
     }
 }
 
-/// `cases` are in the order of their levels, each with the number of its first run.
+/// Renders the overview page of a scan. `cases` must be sorted by the level of their findings. Each
+/// is paired with the number of its first run in the report, to which its entry links.
 pub(super) fn render(scan: &ScanSummary, cases: &[(&Case, usize)], filter: &Markup) -> Markup {
     let findings = Vec::from_iter(cases.iter().filter_map(|&(case, run)| {
         Some(Entry {
@@ -56,7 +57,8 @@ struct Entry<'a> {
 impl Entry<'_> {
     fn render(&self) -> Markup {
         let Entry { case, finding, .. } = self;
-        // The note stands for many races, so the lines and the advice of one would mislead.
+        // A finding of the level `Note` summarizes many races, so the source lines and the advice
+        // of just one of them would be misleading.
         let has_details = finding.level != Level::Note;
         let blames = case
             .runs

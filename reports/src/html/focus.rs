@@ -1,12 +1,13 @@
-//! Chooses the step on which a run opens, and the steps that its timeline folds.
+//! Chooses the step that the player shows first, and the steps that the timeline collapses.
 
 use std::ops::RangeInclusive;
 
 use super::{Run, RunKind, Step};
 use crate::explain::wait_cycle;
 
-/// Returns the number of the step on which a run opens: the one that closes the cycle of a deadlock,
-/// its first check, or else the last one that is part of the violation. A pinned schedule is read from its start.
+/// Returns the number of the step that the player shows first. In order of preference, this is the
+/// step that completes the cycle of a deadlock, the first blamed read, the last step that is part
+/// of the violation, or the last step. A pinned schedule opens at step 0, its initial state.
 pub(super) fn opening_step(run: &Run) -> usize {
     if run.kind == RunKind::Pinned {
         return 0;
@@ -38,7 +39,9 @@ fn deadlock_step(run: &Run) -> Option<usize> {
     Some(*cycle.start())
 }
 
-/// Returns the numbers of the steps in each fold. Without marked steps, any step may matter.
+/// Returns the ranges of step numbers that the timeline collapses, because those steps are not part
+/// of the violation. The opening step, and steps at which a real server disagreed, stay visible.
+/// Nothing is collapsed if no step is marked as relevant, because any step may then matter.
 pub(super) fn folds(run: &Run) -> Vec<RangeInclusive<usize>> {
     if run.kind == RunKind::Pinned || !run.steps.iter().any(|step| step.is_relevant) {
         return Vec::new();

@@ -29,29 +29,31 @@ pub struct ScanSummary {
     pub counts: Vec<String>,
 }
 
-/// The words for a finding of a scan.
+/// The texts that the report shows for one finding of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanFinding {
-    /// Its level.
+    /// Whether the finding is an error or only a note.
     pub level: Level,
-    /// Its number in the index of the terminal. The note has none.
+    /// The number under which the terminal output lists the finding. A note has no number.
     pub number: Option<usize>,
-    /// Its rule. The note has none.
+    /// The kind of race, such as `check-then-insert`. A note has none.
     pub rule: Option<Rule>,
-    /// Its reported line as `path:line`, if that is known.
+    /// The source line at which the finding is reported, as `path:line`, if it is known.
     pub line: Option<String>,
-    /// One difference from the serial runs, such as `shop_order has 1 row too many`.
+    /// One difference from the runs in which the requests run one after another, such as
+    /// `shop_order has 1 row too many`.
     pub message: String,
-    /// The routes of all its races.
+    /// The routes of all the races that are grouped into this finding.
     pub routes: Vec<String>,
     /// The responses to the requests, in a sentence or two.
     pub answers: String,
-    /// How the outcome differs from that of a serial run, unless the answers say everything.
+    /// How the outcome differs from that of running the requests one after another. It is `None` if
+    /// `answers` already describes the whole difference.
     pub difference: Option<String>,
 }
 
 impl Report {
-    /// Returns what a case is called on the page.
+    /// Returns the word that the page uses for an entry: `finding` in a scan, and otherwise `case`.
     pub(super) fn noun(&self) -> &'static str {
         match self.scan {
             Some(_) => "finding",
@@ -77,11 +79,12 @@ pub struct Case {
     pub status: Status,
     /// The verdict, such as `holds`, `violated: one owner` or `confirmed`.
     pub verdict: String,
-    /// Its words, if it is a finding of a scan.
+    /// The texts of the finding, if this case is a finding of a scan.
     pub finding: Option<ScanFinding>,
     /// The expected verdict, if the file states one.
     pub expected: Option<String>,
-    /// What the verdict depends on besides the program.
+    /// What the search covered, such as its server, its processes and its bounds on faults. The
+    /// verdict applies only within this scope.
     pub scope: Option<String>,
     /// Remarks on the verdict, one sentence each.
     pub notes: Vec<String>,
@@ -111,11 +114,14 @@ pub struct Run {
     pub trace: Option<Trace>,
     /// The property that the run violates, if any.
     pub violation: Option<Finding>,
-    /// The checks and acts to show before the steps. The run opens at the first check.
+    /// The pairs of blamed statements, such as a stale read and the write that relied on it. They
+    /// are shown above the steps, and the player opens at the first of them.
     pub blame: Vec<BlameView>,
-    /// The HTTP responses in this run and in the closest serial one, in a sentence or two.
+    /// The HTTP responses in this run, and in the most similar run in which the requests run one
+    /// after another, in a sentence or two.
     pub answers: Option<String>,
-    /// The rows that differ from those of the closest serial run.
+    /// The final rows that differ from those of the most similar run in which the requests run one
+    /// after another.
     pub wrong_rows: Vec<WrongRows>,
     /// The label of each external program that printed something, with its output.
     pub output: Vec<(String, String)>,
@@ -140,10 +146,11 @@ pub enum RunKind {
 /// The events between two consecutive states of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// One event, followed by those of the sessions that it unblocked if no state separates them.
+    /// The event of this step. If no server state was recorded in between, it is followed by the
+    /// events of the sessions that it unblocked.
     pub actions: Vec<Action>,
-    /// Whether the step is part of the violation. If any step of a counterexample is, the others
-    /// are folded.
+    /// Whether the step is part of the violation. If a counterexample has any such step, the
+    /// timeline collapses its other steps.
     pub is_relevant: bool,
 }
 
@@ -183,7 +190,8 @@ pub struct Finding {
     pub property: String,
     /// A description of the violation, such as the rows that the invariant's query returned.
     pub detail: String,
-    /// Its kind and its subjects, unless the user has stated the property.
+    /// The kind of finding and the tables or columns that it affects. It is `None` for a property
+    /// that the user has defined, as opposed to a built-in check.
     pub finding: Option<finding::Finding>,
     /// The invariant's query, if it has one.
     pub sql: Option<String>,

@@ -45,7 +45,9 @@ impl fmt::Display for Steps {
     }
 }
 
-/// A sequence of fragments that contains the fragments of each step as a subsequence.
+/// The HTML fragments of a panel for all steps of a run. A fragment that several steps share is
+/// stored once, with the steps at which it is shown. The fragments are ordered so that showing only
+/// those of one step gives that step's content in its original order.
 pub(super) struct Layers {
     fragments: Vec<(String, Steps)>,
     last_step: usize,

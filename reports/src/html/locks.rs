@@ -37,8 +37,9 @@ pub(super) fn render(view: &View<'_>, limit: usize) -> Markup {
     }
 }
 
-/// Returns the table rows of a step, either for the objects that have only routine locks or for
-/// the others. Objects with the same holders and no queue share a row.
+/// Returns the rows of the lock table after a step. If `routine` is set, they list the objects that
+/// have only locks which nearly every transaction takes. Otherwise they list all other objects.
+/// Objects with the same holders and modes, and no waiters, share a row.
 fn rows(view: &View<'_>, step: usize, routine: bool, limit: usize) -> Vec<Markup> {
     let Some((before, now)) = view.transition(step) else {
         return Vec::new();

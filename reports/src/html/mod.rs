@@ -1,8 +1,9 @@
 //! Renders a [`Report`] as one self-contained HTML page.
 //!
-//! The page contains the markup of every step of every run. An element that belongs to some steps
-//! only lists them in its `data-at` attribute, and `player.js` does little more than show and hide
-//! these elements. Without JavaScript, the page shows the last step of each run, and folds nothing.
+//! The page contains the markup of every step of every run. An element that belongs to only some
+//! steps lists them in its `data-at` attribute, and `player.js` does little more than show and hide
+//! these elements. Without JavaScript, the page shows the last step of each run, and collapses no
+//! steps.
 
 mod blame;
 mod findings;

@@ -57,7 +57,8 @@ pub(super) fn render(report: &Report) -> Markup {
     }
 }
 
-/// Renders the controls that narrow the list. `statuses` has that of each case, in ascending order.
+/// Renders the controls that filter the list of cases. `statuses` has the status of each case, in
+/// ascending order.
 fn filter(statuses: &[Status], report: &Report) -> Markup {
     let hint = match report.scan {
         Some(_) => "Route, file or table",

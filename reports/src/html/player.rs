@@ -8,11 +8,12 @@ use super::{Action, graph, index, locks, source, tables, timeline};
 use crate::explain::describe_locks;
 use crate::layout::truncate;
 
-/// The numbers of rows, locked objects and index records to show per list, in the order in which
-/// they are tried until the panels fit their budget.
+/// The maximum numbers of rows, locked objects and index records to show in each list. They are
+/// tried in this order until the HTML of the panels fits [`BUDGET_PER_STEP_BYTES`].
 const LIST_LIMITS: [usize; 5] = [60, 30, 15, 8, 3];
 
-/// The size budget of the state panels per step. Shorter runs get the budget of 30 steps.
+/// The number of bytes of HTML that the table and lock panels may use per step of a run. A run with
+/// fewer than 30 steps may use as much as one with 30.
 const BUDGET_PER_STEP_BYTES: usize = 5_000;
 
 pub(super) fn render(view: &View<'_>) -> Markup {

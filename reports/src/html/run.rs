@@ -42,7 +42,8 @@ pub(super) fn title(run: &Run) -> &str {
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
     let explanation = explain(run);
-    // The title of a finding of a scan names its difference, which says more than a pattern does.
+    // The title of a scan's finding says what went wrong, such as `shop_order has 1 row too many`.
+    // That is more useful than the name of a bug pattern, so it remains the heading.
     let is_of_scan = case.finding.is_some();
     let headline = explanation.headline.as_ref().filter(|_| !is_of_scan);
     let tone = match run.kind {
@@ -124,7 +125,8 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
 /// Renders the explanation and the description of a run.
 fn why(case: &Case, view: &View<'_>, sentences: &[Phrase]) -> Markup {
     let run = view.run;
-    // Other cards have told what went wrong, and this one only introduces the player.
+    // If the page has cards for the blamed statements or for a scan's finding, they already say
+    // what went wrong. This card then only introduces the step player.
     let is_introduction = !run.blame.is_empty() || case.finding.is_some();
     html! {
         @if !sentences.is_empty() || !run.description.is_empty() {
@@ -144,7 +146,8 @@ fn why(case: &Case, view: &View<'_>, sentences: &[Phrase]) -> Markup {
     }
 }
 
-/// Renders the violated property, or what a finding of a scan has led to.
+/// Renders the card that says what is wrong: the violated property with its details or, for a
+/// finding of a scan, the responses and the difference in the outcome.
 fn difference(case: &Case, run: &Run) -> Markup {
     html! {
         @if let Some(finding) = &case.finding {

@@ -14,13 +14,15 @@ use crate::layout::{pluralize, truncate};
 
 /// The number of dead versions to show per row.
 const DEAD_VERSIONS: usize = 2;
-/// The number of tables up to which those that never change are shown as prominently as the rest.
+/// If the run has at most this many tables, all are shown. With more, the tables that never change
+/// are moved into a collapsed section.
 const FEW_TABLES: usize = 3;
 
 /// The versions of each row of a table in one state.
 type Rows<'a> = BTreeMap<u64, &'a [RowVersion]>;
 
-/// One table throughout a run. A change of its columns makes it another table.
+/// The contents of one table throughout a run. If a schema change alters its columns, the new form
+/// gets a `History` of its own.
 struct History<'a> {
     view: &'a View<'a>,
     table: &'a TableState,

@@ -18,7 +18,7 @@ const KEYWORDS: &str = "ALTER AND AS BEGIN BY CASE COMMIT CONFLICT CREATE DELETE
     NULL ON OR ORDER RELEASE REPLACE RETURNING ROLLBACK SAVEPOINT SELECT SET SHARE SKIP START \
     TABLE THEN TRANSACTION UNION UPDATE VALUES WHEN WHERE WITH";
 
-/// A run with what all of its panels share.
+/// A run, with the data that all of its panels need for rendering.
 pub(super) struct View<'a> {
     pub run: &'a Run,
     /// The position of the run in the report, counted from 1.
@@ -30,7 +30,7 @@ pub(super) struct View<'a> {
 impl<'a> View<'a> {
     pub(super) fn new(run: &'a Run, number: usize) -> View<'a> {
         let actions = run.steps.iter().flat_map(|step| &step.actions);
-        // A crash names a process, which has no column apart from those of its sessions.
+        // A crash event is labeled with a process, not a session, and only sessions get columns.
         let actors = actions
             .filter(|action| action.frame.kind != EventKind::Crash)
             .map(|action| action.frame.actor.as_str());
@@ -58,7 +58,9 @@ impl<'a> View<'a> {
         states.get(step.saturating_sub(1)).zip(states.get(step))
     }
 
-    /// Returns the event that sent the statement to which an event of step `number` belongs.
+    /// Returns the event that sent the statement which `frame`, an event of step `number`, belongs
+    /// to. This is `frame` itself, unless it continues an earlier statement, for example after a
+    /// wait for a lock.
     pub(super) fn sender(&self, number: usize, frame: &'a Frame) -> &'a Frame {
         if frame.statement.is_some() || !timeline::continues_statement(frame) {
             return frame;

@@ -57,19 +57,21 @@ pub(super) fn render(view: &View<'_>) -> Markup {
     }
 }
 
-/// Returns for each column whether it is hidden while the folds are closed, because they hold all its
-/// events.
+/// Returns for each session's column whether to hide it while the collapsed ranges of steps,
+/// `folds`, are closed. A column is hidden if all its events are inside those ranges.
 fn quiet_columns(view: &View<'_>, folds: &[RangeInclusive<usize>]) -> Vec<bool> {
     let steps = (1..).zip(&view.run.steps);
     let shown = steps.filter(|(number, _)| !folds.iter().any(|fold| fold.contains(number)));
     let actions = Vec::from_iter(shown.flat_map(|(_, step)| &step.actions));
     let is_quiet = |label: &&str| actions.iter().all(|action| action.frame.actor != *label);
-    // An event without a column, such as a crash, is drawn across the others.
+    // An event without a column, such as a crash, is drawn across the columns, so they must not all
+    // be hidden.
     let has_others = !view.columns.iter().all(is_quiet);
     Vec::from_iter(view.columns.iter().map(|c| has_others && is_quiet(c)))
 }
 
-/// Renders the row that stands for folded steps, and shows or hides them.
+/// Renders the row that represents a range of collapsed steps. Its button expands or collapses
+/// them.
 fn fold_row(view: &View<'_>, steps: &RangeInclusive<usize>) -> Markup {
     let first = steps.start();
     let last = steps.end();

@@ -1,7 +1,9 @@
 //! The table locks that a migration should take first, and their order.
 //!
-//! A deadlock shows two tables in the order of a request. If the trial of a plan ends in another
-//! deadlock, that one is added, so the plan has only the tables and the modes that some request needs.
+//! Each deadlock shows two tables that a request locks in a certain order. The plan starts with the
+//! tables of the original deadlock. If a search with the plan finds another deadlock, its tables
+//! are added. The plan therefore has only the tables and lock modes that conflict with some
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,8 @@ pub(super) struct LockPlan {
     precedences: BTreeSet<(String, String)>,
 }
 
-/// Returns the table that a lock is on, or whose row it is on in PostgreSQL.
+/// Returns the table that a table lock is on or, for a PostgreSQL row lock, the table of the row.
+/// Returns `None` for other locks.
 pub(super) fn table_of(lock: &LockEntry) -> Option<&str> {
     match TableLockMode::of(lock) {
         Some(_) => Some(&lock.object),
@@ -55,8 +58,9 @@ impl LockPlan {
         }
     }
 
-    /// Returns the table to lock in place of one that may be a partition. Requests with other values use
-    /// other partitions, and the lock on a parent applies to all of them.
+    /// Returns the topmost parent of `table` if it is a partition, and otherwise `table` itself.
+    /// The parent must be locked, because requests with other values use other partitions, and a
+    /// lock on the parent applies to all of them.
     fn root(&self, table: &str) -> String {
         match self.parents.get(table) {
             Some(parent) => self.root(parent),
@@ -64,8 +68,9 @@ impl LockPlan {
         }
     }
 
-    /// Adds what the deadlock of `trace` shows about the session `migration`. Returns whether any of that
-    /// is new.
+    /// Extends the plan with the deadlock in `trace`. Adds the table that the session `migration`
+    /// waits for and the table on which it blocks a request, and records that the request locks
+    /// them in that order. Returns whether the plan changed.
     pub(super) fn add_deadlock(&mut self, trace: &Trace, migration: SessionId) -> bool {
         let known = self.clone();
         let mut awaited = None;
@@ -80,7 +85,8 @@ impl LockPlan {
                 continue;
             };
             if wait.waiter == migration {
-                // The table lock must also keep out the session that has locked a row.
+                // If the migration waits for a row lock, its table lock must be strong enough to
+                // block the session that locks that row.
                 let theirs =
                     TableLockMode::of(lock).or_else(|| mode_of(state, wait.blocker, table));
                 let mode = theirs.map_or(own, |theirs| own.blocking(theirs));
@@ -103,7 +109,7 @@ impl LockPlan {
         *self != known
     }
 
-    /// Returns whether a session holds or has requested a lock on one of its tables.
+    /// Returns whether `session` holds or has requested a lock on any table of the plan.
     pub(super) fn is_touched_by(&self, session: SessionId, state: &ServerState) -> bool {
         let locks = state.locks.iter();
         let own = locks.filter(|lock| lock.session == Some(session));
@@ -116,7 +122,8 @@ impl LockPlan {
         &self.locks
     }
 
-    /// Returns the locks in the order of the requests, unless those contradict each other.
+    /// Returns the locks in the order in which the application's requests lock those tables.
+    /// Returns `None` if different requests use contradictory orders.
     pub(super) fn in_order(&self) -> Option<Vec<(String, TableLockMode)>> {
         let mut left = self.locks.clone();
         let mut sorted = Vec::new();

@@ -1,9 +1,11 @@
-//! Derives the fixes for a migration that deadlocks with requests or holds them up.
+//! Derives the fixes for a migration that deadlocks with requests or blocks them.
 //!
-//! A *migration* is a transaction that changes the schema, or takes part in a wait with a table lock that
-//! no query or write takes. If there are several, it is the one whose process goes on to change the schema
-//! of a table in the waits. Its fixes change only its own statements, since the requests are already
-//! deployed when it runs.
+//! Here, a *migration* is a transaction that changes the schema, or that holds or waits for a table
+//! lock stronger than those which queries and writes take. If several transactions qualify, the one
+//! whose process changes the schema of a table involved in the waits is chosen.
+//!
+//! The fixes change only the migration's own statements, because the code of the requests is
+//! already deployed when it runs.
 
 mod lock_plan;
 
@@ -68,15 +70,17 @@ fn temporary_table(statement: &Statement<'_>) -> Option<String> {
     Some(statement.table_at(at)?.name)
 }
 
-/// Returns the statement of a transaction before which the locks of `plan` must be taken: the first that
-/// changes or locks anything, or reads a table of the plan. The queries of a migration tool come before it.
+/// Returns the statement of a transaction before which the table locks of `plan` must be taken. On
+/// PostgreSQL, that is the first one that changes or locks anything, or that reads a table of the
+/// plan. The read-only queries that a migration tool sends at the start are thereby skipped. On
+/// MySQL and MariaDB, it is the last statement.
 fn first_locking<'a>(
     statements: &[&'a Sent<'a>],
     plan: &LockPlan,
     dialect: Dialect,
 ) -> &'a Sent<'a> {
     let last = statements[statements.len() - 1];
-    // A schema change commits the transaction on MySQL.
+    // On MySQL, each schema change commits implicitly, so only the last statement matters.
     if dialect != Dialect::Postgres {
         return last;
     }
@@ -92,21 +96,26 @@ fn first_locking<'a>(
     statements.iter().copied().find(takes_lock).unwrap_or(last)
 }
 
-/// A session in the waits, with the evidence that it runs a migration.
+/// A session that waits or is waited for in a violation, with the facts that decide whether it is
+/// the one that runs a migration.
 struct Suspect<'a> {
     session: SessionId,
     /// The statements of its transaction so far.
     statements: Vec<&'a Sent<'a>>,
-    /// Whether its lock in a wait is one that no query or write takes.
+    /// Whether the lock that it holds or wants in a wait is a table lock stronger than those which
+    /// queries and writes take.
     has_strong_lock: bool,
-    /// Whether those statements change the schema, other than that of its temporary tables.
+    /// Whether its transaction has changed the schema so far. Changes to its own temporary tables
+    /// do not count.
     changes_schema: bool,
-    /// Whether they or later ones change the schema of a table in the waits.
+    /// Whether its current transaction, or a later statement, changes the schema of a table that is
+    /// involved in the waits.
     changes_contended_table: bool,
 }
 
 impl<'a> Suspect<'a> {
-    /// Returns `None` if the session has sent nothing that can be changed.
+    /// Collects the facts about a session at `step`. `contended` lists the tables that are involved
+    /// in the waits. Returns `None` if the session has sent no statement that a fix could change.
     fn new(
         history: &'a History<'a>,
         (session, label): (SessionId, &str),
@@ -134,16 +143,16 @@ impl<'a> Suspect<'a> {
     }
 }
 
-/// The part that a migration has in the waits of a violation.
+/// How a migration is involved in the lock waits of a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     /// It is in a cycle of waits.
     Deadlocked,
     /// It builds or drops an index concurrently, and waits for older transactions to end.
     WaitsForTransactions,
-    /// It waits, and others wait for it.
+    /// The migration waits for a lock, and other sessions are queued behind it.
     HeadsQueue,
-    /// Others wait for it while it runs.
+    /// The migration holds a lock that other sessions wait for, and does not wait itself.
     Holds,
     /// Only the migration waits.
     Waits,
@@ -157,11 +166,12 @@ pub(super) struct Migration<'a> {
     role: Role,
     /// The statements of its transaction so far. There is at least one.
     statements: Vec<&'a Sent<'a>>,
-    /// The one of them before which the locks of the plan must be taken.
+    /// The element of `statements` before which a fix adds its `LOCK TABLE` or its timeout.
     first: &'a Sent<'a>,
     /// Whether it changes the schema, and does not only lock or empty a table.
     changes_schema: bool,
-    /// The table on which it waits or is waited for, if that is known.
+    /// The table on which the migration waits for a lock or blocks another session, if that is
+    /// known.
     table: Option<&'a str>,
     plan: LockPlan,
 }
@@ -183,7 +193,8 @@ impl<'a> Migration<'a> {
         });
         let locks = waits.iter().flat_map(|wait| [wait.wanted, wait.obstacle]);
         let contended = Vec::from_iter(locks.clone().flatten().filter_map(table_of));
-        // A deadlock on rows alone is not the fault of a schema change that is yet to come.
+        // A later schema change makes a session a migration only if a strong table lock is
+        // involved. It cannot be the cause of a deadlock on row locks alone.
         let is_about_tables = locks.clone().any(is_strong);
         let suspects = sides.filter_map(|(session, is_strong)| {
             let (_, label) = trace.sessions.iter().find(|(id, _)| *id == session)?;
@@ -238,10 +249,14 @@ impl<'a> Migration<'a> {
         self.statements[self.statements.len() - 1]
     }
 
-    /// Adds a deadlock to the plan. Returns whether that has changed.
+    /// Adds the tables of the deadlock in `trace` to the lock plan, and updates the statement
+    /// before which they must be locked. `session` is the migration's session in that trace.
+    /// Returns whether the plan changed.
     fn add_deadlock(&mut self, trace: &Trace, session: SessionId) -> bool {
         let is_new = self.plan.add_deadlock(trace, session);
-        // The migration's own `lock_timeout` should cover the locks, unless it is set too late for them.
+        // If the migration sets its own `lock_timeout`, take the locks after that so that the
+        // timeout applies to them. That is impossible if it has already locked one of the tables by
+        // then.
         let is_covered = |sent: &&Sent<'_>| {
             self.trace.states.get(sent.event).is_some_and(|before| {
                 before.with_lock_timeout.contains(&self.session)
@@ -253,8 +268,9 @@ impl<'a> Migration<'a> {
         is_new
     }
 
-    /// Describes who sends a statement. Django runs its operations without any code of the application on
-    /// the stack, so the tool is known only by its table.
+    /// Describes a statement of the migration and its origin for a report. Django runs migrations
+    /// with no application code on the call stack, so the ORM is also recognized by an earlier
+    /// query of its version table, such as `django_migrations`.
     fn sender(&self, sent: &Sent<'a>) -> Sender {
         let mut sender = self.history.sender(sent);
         let mut tools = VERSION_TABLES.iter();
@@ -282,7 +298,7 @@ impl<'a> Migration<'a> {
         }
     }
 
-    /// Returns what needs to change, for when no fix passes its trial.
+    /// Returns the unverified advice for this migration, which is shown if no candidate fix works.
     pub(super) fn advice(&self) -> Unchecked {
         Unchecked {
             need: Need::Migration(self.need()),
@@ -314,7 +330,9 @@ impl<'a> Migration<'a> {
         all.into_iter().flatten().collect()
     }
 
-    /// Returns the change to try in place of `failed`, whose trial has ended in `violation`.
+    /// Returns an improved candidate to try after the search with `failed` has found `violation`.
+    /// If `failed` locks tables and `violation` is another deadlock, the new candidate also locks
+    /// the tables of that deadlock. Returns `None` if there is nothing new to try.
     pub(super) fn refine(
         &mut self,
         failed: &Candidate,
@@ -331,7 +349,8 @@ impl<'a> Migration<'a> {
         }
         let is_new = self.add_deadlock(trace, *session);
         if is_nowait {
-            // The trials of other changes may have extended the plan since `failed` was derived from it.
+            // Compare with `failed` instead of using `is_new`, because other candidates may have
+            // extended the plan since `failed` was derived from it.
             let next = self.lock(self.plan.locks(), true);
             next.filter(|next| next != failed)
         } else {
@@ -339,8 +358,12 @@ impl<'a> Migration<'a> {
         }
     }
 
-    /// Returns the first statement of a later transaction of this migration, if that is what deadlocks in
-    /// the violation of a trial, and if the [advice](Self::advice) is the change that was tried.
+    /// Checks whether `violation`, which was found while trying a fix, is a deadlock in a later
+    /// transaction of the same migration. If so, returns the statement before which that
+    /// transaction would have to take its locks.
+    ///
+    /// The result extends the [advice](Self::advice) to take the locks first, so it is `None` if
+    /// the advice is anything else.
     pub(super) fn later_deadlock(&self, case: &Case, violation: &Violation) -> Option<Sender> {
         use MigrationNeed::{LockBeforeStatement, LockTablesFirst};
         if !matches!(self.need(), LockTablesFirst | LockBeforeStatement) {
@@ -358,7 +381,8 @@ impl<'a> Migration<'a> {
     fn lock_in_order(&self) -> Option<Candidate> {
         let mut locks = self.plan.in_order()?;
         if self.dialect != Dialect::Postgres {
-            // The server takes them by name, whatever their order in the statement.
+            // MySQL acquires the locks in the order of the tables' names, whatever their order in
+            // the statement.
             locks.sort_by(|(a, _), (b, _)| a.cmp(b));
         }
         self.lock(&locks, false)
@@ -390,7 +414,7 @@ impl<'a> Migration<'a> {
 
     /// Returns the statements that limit the wait for a lock, the longest limit first.
     fn timeouts(&self) -> Vec<String> {
-        // MySQL counts whole seconds, and only MariaDB accepts none.
+        // `lock_wait_timeout` is in whole seconds. Its minimum is 1 on MySQL and 0 on MariaDB.
         let seconds = |count: u8| format!("SET SESSION lock_wait_timeout = {count}");
         match (self.dialect, self.first.transaction) {
             (Dialect::Postgres, Some(_)) => {
@@ -407,8 +431,8 @@ impl<'a> Migration<'a> {
             dialect: self.dialect,
             changes_schema: self.changes_schema,
         };
-        // A setting of the session would also apply to later statements. A timeout leaves an invalid index
-        // if one of those is `CREATE INDEX CONCURRENTLY`.
+        // A session-level timeout must be reset, or it would apply to later statements too. If one
+        // of those is `CREATE INDEX CONCURRENTLY`, a timeout would leave an invalid index.
         let reset = match (self.dialect, self.first.transaction) {
             (Dialect::Postgres, Some(_)) => None,
             (Dialect::Postgres, None) => Some("RESET lock_timeout"),
@@ -442,9 +466,12 @@ impl<'a> Migration<'a> {
 
     fn candidate(&self, change: Change, action: Action) -> Option<Candidate> {
         let first = self.first;
-        // It cannot run in a transaction, and a timeout would leave an invalid index or a pending detach.
+        // A `CONCURRENTLY` statement gets no fix. It cannot run in the transaction that
+        // `LOCK TABLE` needs, and a timeout would leave an invalid index or a half-detached
+        // partition.
         let is_concurrent = first.parts().any(|part| part.has_phrase(&["concurrently"]));
-        // A change to a program applies to the statements of that form in every program.
+        // An edit applies to the statements of the same form in every program. If another process
+        // sends such a statement too, the fix would not be limited to the migration.
         let mut alike = self.history.alike(first);
         let is_shared = alike.any(|other| other.site.process != first.site.process);
         if is_concurrent || is_shared {

@@ -1,8 +1,13 @@
-//! Notices that a program takes another branch on the server than in the search on the simulator.
+//! Detects that a program takes a different branch on the real server than in any run of the search
+//! on the simulator.
 //!
-//! An *introspection query* uses no table, sequence or lock. Its reply describes the server, so it may
-//! differ. The twins get the requests that were sent to the server, and cannot show what the program
-//! would have made of their own replies. The search has recorded that.
+//! An *introspection query*, such as `SELECT version()`, uses no table, sequence or lock. Its reply
+//! describes the server, so it may differ on the simulator. That matters only if the program then
+//! behaves differently.
+//!
+//! The simulators of the cross-check cannot show this, because they only get the requests that the
+//! program sent to the real server. This module therefore compares those requests with the
+//! statements that the program sent during the search.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +21,18 @@ use rowlock_wire::replay::{Replayed, Replayer};
 use super::twins::Difference;
 use crate::run::Outlines;
 
-/// What the processes have sent in one run on the server.
+/// The statements that the processes sent in one run on the real server. They are stored as
+/// *shapes*, which omit the values.
 #[derive(Default)]
 pub(super) struct Branches {
-    /// The shapes of the statements of each process, by its label.
+    /// The statements of each process without their values, in order, by the label of the process.
     sent: BTreeMap<Arc<str>, Vec<String>>,
-    /// The introspection queries whose replies differed, each with the number of statements up to it.
+    /// The queries about the server itself, such as `SELECT version()`, whose replies differed on
+    /// the simulator. Each is paired with the number of statements that its process had in `sent`
+    /// at that time.
     mismatches: Vec<(usize, Difference)>,
-    /// The shapes that are not compared: those of introspection queries, and of the opening of a
-    /// session.
+    /// The statements, without their values, that are not compared: queries about the server
+    /// itself, and the statements that open a session.
     ignored: BTreeSet<String>,
 }
 
@@ -42,7 +50,9 @@ impl Branches {
         self.ignored.extend(requests.map(|sql| shape(sql, dialect)));
     }
 
-    /// Adds a request, and what a twin has done with it.
+    /// Records a request that a process sent to the real server. `replayed` is the result of
+    /// sending the same request to a simulator, which shows whether it used any table, sequence or
+    /// lock.
     pub(super) fn add(&mut self, exchange: &Exchange, replayed: &Replayed, dialect: Dialect) {
         let shapes = replayed.requests.iter().map(|sql| shape(sql, dialect));
         if is_introspection(replayed) {
@@ -55,14 +65,20 @@ impl Branches {
         }
     }
 
-    /// Notes that the latest request has another reply on the simulator, which is allowed in itself.
+    /// Records that the latest request got a different reply on the simulator. That is not a
+    /// failure of the cross-check unless the program then sends different statements.
     pub(super) fn add_mismatch(&mut self, difference: Difference) {
         let count = self.sent.get(&*difference.actor).map_or(0, Vec::len);
         self.mismatches.push((count, difference));
     }
 
-    /// Returns the introspection query after which a program has sent other statements than in any
-    /// history of the search. `twin` tells which statements of the search are introspection queries.
+    /// Looks for a program that got a different reply to a query about the server, such as
+    /// `SELECT version()`, and whose statements on the real server match none of its runs in the
+    /// search. Returns the differing reply that most likely caused this.
+    ///
+    /// `outlines` has the statements of the search's runs. `twin` is a simulator on which they are
+    /// executed to see whether they only query the server itself, in which case they are not
+    /// compared.
     pub(super) fn find_departure(
         &self,
         case: &Case,
@@ -77,7 +93,8 @@ impl Branches {
             let histories = outlines.get(&*process.group)?;
             let sent = self.sent.get(&process.label).map_or(&[][..], Vec::as_slice);
             let own: BTreeSet<&String> = sent.iter().filter(is_compared).collect();
-            // The longest start of the run that one history explains.
+            // The number of leading statements on the server that some single run of the search
+            // also has.
             let mut explained = 0;
             for history in histories {
                 let texts = history.iter().map(|sql| (shape(sql, case.database), sql));

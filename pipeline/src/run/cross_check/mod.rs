@@ -21,8 +21,10 @@ use super::{Attempt, CaseOutcome, Failure, RealServer, cross_check_obstacle};
 use crate::{Scope, Verdict};
 
 impl Checker<'_> {
-    /// Adds the outcome of a search on the simulator to `report`. If the case holds, but the
-    /// simulator differs from a server, it completes the report on that server instead, and
+    /// Adds the outcome of a search on the simulator to `report`, and returns true. If the case
+    /// holds and the options call for it, first compares the simulator with a real server.
+    ///
+    /// If the two differ, searches the case on that server instead, completes the report there, and
     /// returns false.
     pub(super) fn add_cross_checked(
         &mut self,
@@ -83,7 +85,8 @@ impl Checker<'_> {
 
     /// Returns why a case that holds within `scope` cannot be cross-checked on any server.
     fn obstacle(&self, case: &Case, scope: &Scope) -> Option<&'static str> {
-        // A merge has the results of programs that it may not be allowed to run.
+        // `rowlock merge` reports the results of programs that ran in shards, and may not be
+        // allowed to run those programs itself.
         let is_refused = case.has_programs() && !self.config.explore.allow_programs;
         cross_check_obstacle(case, scope)
             .or(is_refused.then_some("running programs is not allowed"))

@@ -9,18 +9,25 @@ use rowlock_wire::replay::Replayer;
 /// The types whose values identify objects or locations in one server.
 const IDENTIFIER_TYPES: [&str; 7] = ["oid", "tid", "xid", "xid8", "cid", "pg_lsn", "regclass"];
 
-/// A result of the server and the corresponding one of each twin, if it has one.
+/// The results of one statement on the real server and on several simulators, called *twins*. The
+/// twins differ only in choices that a server is free to make, such as the time and random values.
+/// A column on which they disagree therefore holds generated values, and is not compared with the
+/// server.
 pub(super) struct Results<'a> {
     real: &'a QueryResult,
     first: &'a QueryResult,
     simulated: &'a [Option<&'a QueryResult>],
-    /// The columns that the proxy has decoded and on which all twins agree.
+    /// The columns that are compared with the real server: all simulators agree on their values,
+    /// they are not server-specific identifiers, and the proxy could decode them.
     fixed: Vec<usize>,
-    /// The columns on which the twins disagree.
+    /// The columns on which the simulators disagree, and which therefore hold generated values,
+    /// such as timestamps or random UUIDs.
     generated: Vec<usize>,
 }
 
-/// Returns the numbers of rows and of columns. Only one of the servers may count returned rows.
+/// Returns the numbers of rows and of columns in a result. For a result without rows, returns the
+/// number of affected rows and 0. Returned rows are counted here, because the server and the
+/// simulator do not always both report them as affected.
 pub(super) fn shape(result: &QueryResult) -> (u64, usize) {
     match result.rows.first() {
         Some(row) => (result.rows.len() as u64, row.len()),
@@ -67,13 +74,16 @@ fn pair(left: &QueryResult, right: &QueryResult, columns: &[usize]) -> Option<Ve
 }
 
 impl<'a> Results<'a> {
-    /// `first` is the result of the first twin, which is also the first of `simulated`.
+    /// Determines which columns of a result can be compared. `real` is the real server's result,
+    /// and `simulated` has the result of each simulator, or `None` if it produced none. `first`
+    /// must be the first element of `simulated`.
     pub(super) fn new(
         real: &'a QueryResult,
         first: &'a QueryResult,
         simulated: &'a [Option<&'a QueryResult>],
     ) -> Results<'a> {
-        // Unlike in the comparison with the server, the smallest difference counts.
+        // The simulators are compared with each other exactly. The comparison with the real server
+        // is more tolerant, but here even the smallest difference shows that a column is generated.
         let values = |result: &QueryResult, at: usize| {
             let mut values = Vec::from_iter(result.rows.iter().map(|row| row[at].to_string()));
             values.sort();
@@ -105,12 +115,13 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Returns whether the server has the rows of the first twin, in any order.
+    /// Returns whether the real server returned the same rows as the first simulator, in any order.
+    /// Only the comparable columns count.
     pub(super) fn is_match(&self) -> bool {
         pair(self.real, self.first, &self.fixed).is_some()
     }
 
-    /// Returns whether all twins have the same rows, apart from their generated columns.
+    /// Returns whether all simulators returned the same rows in the comparable columns.
     pub(super) fn is_unanimous(&self) -> bool {
         let agrees = |other: &QueryResult| pair(self.first, other, &self.fixed).is_some();
         self.simulated.iter().all(|other| other.is_some_and(agrees))
@@ -129,7 +140,9 @@ impl<'a> Results<'a> {
         shape(self.real) == shape(self.first) && characters(self.real) == characters(self.first)
     }
 
-    /// Returns whether only the server's rows contain a word of its `names`.
+    /// Returns whether the real server's rows contain a part of one of `names` more often than the
+    /// simulator's rows do. `names` are the names of the server, its user and its database, so such
+    /// a difference is not an error of the simulator.
     pub(super) fn has_server_name(&self, names: &[String]) -> bool {
         let count = |result: &QueryResult, name: &str| {
             let values = result.rows.iter().flat_map(|row| row.iter());
@@ -141,8 +154,10 @@ impl<'a> Results<'a> {
             .any(|w| count(self.real, w) > count(self.first, w))
     }
 
-    /// Tells each twin which of its generated values stand for those of the server. Returns false if
-    /// some value cannot be replaced in later requests.
+    /// Records for each simulator in `twins` which of its generated values correspond to those of
+    /// the real server. If the program later sends one of the server's values back, such as a
+    /// generated UUID, it is replaced with the simulator's own. Returns false if some value cannot
+    /// be replaced in this way.
     pub(super) fn learn(&self, twins: &mut [Replayer]) -> bool {
         let mut is_complete = true;
         let results = twins.iter_mut().zip(self.simulated);

@@ -25,8 +25,9 @@ impl Checker<'_> {
     ) -> Result<CrossCheck, String> {
         self.progress.announce("cross-checking on a real server");
         let mut attempt = self.compare_serial_runs(case, outlines, false);
-        // The server must give the same reply again, after a new setup and with other plans. That
-        // rules out its object IDs, its timing, a rare random value and the order of a hash table.
+        // A difference counts only if the server gives the same reply again, after a new setup and
+        // with other query plans. That excludes differences due to its object IDs, its timing, a
+        // rare random value, or the order of a hash table.
         if let Ok((_, summary)) = &mut attempt
             && let Some(Stop::Differs(first)) =
                 summary.stop.take_if(|s| matches!(s, Stop::Differs(_)))
@@ -57,7 +58,9 @@ impl Checker<'_> {
         })
     }
 
-    /// Returns the server's version and the result, or why nothing can be compared.
+    /// Runs the processes one after another on the temporary server, and compares the replies with
+    /// the simulator's. If `avoids_hashing` is set, the server is asked to use other query plans.
+    /// Returns the server's version and the result, or the reason why nothing can be compared.
     fn compare_serial_runs(
         &mut self,
         case: &Case,
@@ -70,7 +73,7 @@ impl Checker<'_> {
             program_timeout: explore.programs.timeout,
             avoids_hashing,
         };
-        // The time limit is for the search.
+        // The time limit applies only to the search, not to this comparison.
         let untimed = Limits {
             time_ms: 0,
             ..explore.limits
@@ -82,7 +85,8 @@ impl Checker<'_> {
         let version = version.ok_or_else(|| format!("{server} is not simulated"))?;
         let runs = proxy.record_serial_runs(case, options, &interruption(Duration::ZERO));
         let runs = runs.map_err(|error| error.to_string())?;
-        // Programs are right to treat another version differently.
+        // If the server has another version than the search simulated, a program may rightly send
+        // different statements. They are then not compared with those of the search.
         let outlines = (version == case.version).then_some(outlines);
         let summary = supervise::run(&untimed, || twins::compare(case, version, &runs, outlines));
         let mut summary = summary.map_err(|failure| failure.to_string())?;
@@ -91,7 +95,8 @@ impl Checker<'_> {
     }
 }
 
-/// Returns a doubt if every order stopped at a process that waits for a later one.
+/// Returns the reason for an incomplete comparison if every run stopped at a process that did not
+/// end, for example because it waits for a process that was to run after it.
 fn endless_process(runs: &[Transcript]) -> Option<Stop> {
     let labels: Option<Vec<_>> = runs.iter().map(|run| run.unfinished.as_ref()).collect();
     let label = *labels?.first()?;

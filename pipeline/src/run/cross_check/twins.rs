@@ -1,11 +1,14 @@
-//! Sends the requests of a transcript to several simulators, and compares them with the server.
+//! Sends the requests that were recorded on a real server to several simulators, and compares the
+//! replies.
 //!
-//! The simulators are *twins*. They differ only in what a server is free to choose: the instant at
-//! which a request reads the clock, random values, session IDs and query plans. Whatever they
-//! disagree on is generated or unspecified, and the server must match them in everything else.
+//! These simulators are called *twins*. They differ only in what a server is free to choose: the
+//! time at which a request reads the clock, random values, session IDs and query plans. Anything
+//! that the twins disagree on is generated or unspecified, such as the result of `now()`. The
+//! server must match them in everything else.
 //!
-//! A few twins cannot show every choice. Where the server may have made yet another one, a mismatch
-//! is a *doubt*, which ends the comparison of the run and is not reported as a difference.
+//! A few twins cannot cover every possible choice. If a mismatch could be due to a choice that no
+//! twin made, it is only a *doubt*. A doubt ends the comparison of the run, but is not reported as
+//! an error of the simulator.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -32,16 +35,19 @@ use super::rows::{Results, shape};
 use crate::database;
 use crate::run::Outlines;
 
-/// The number of twins with the default plans that must agree on a difference.
+/// The number of simulators, each with different clock readings and random values but with the
+/// default query plans, that must all agree before a mismatch with the real server is reported.
 const TWINS_MAX: usize = 12;
 
-/// The number of alternative plans that are tried for a difference.
+/// The maximum number of alternative query plans that are tried in order to explain a mismatch with
+/// the real server.
 const PLANS_MAX: usize = 24;
 
 /// The codes with which a sandboxed server denies what only a superuser may do.
 const DENIALS: [&str; 6] = ["42501", "1044", "1142", "1143", "1227", "1419"];
 
-/// The reasons for a doubt, each of which follows a statement.
+/// This and the next two constants are reasons why a mismatch with the real server may not be an
+/// error of the simulator. In a message, each follows the quoted statement.
 const VARIES: &str = "depends on the clock, on a random value or on the query plan";
 const UNORDERED: &str = "may depend on the order of rows or on a known difference";
 const GENERATED: &str = "may depend on a value that the server generated";
@@ -51,19 +57,21 @@ const GENERATED: &str = "may depend on a value that the server generated";
 pub(super) enum Stop {
     /// The simulator is wrong.
     Differs(Box<Difference>),
-    /// Both servers may be right, for this reason, but their states may no longer be alike.
+    /// The comparison is inconclusive for this reason. The real server and the simulator may both
+    /// be right, but their states may have diverged, so the rest of the run cannot be compared.
     Doubt(String),
 }
 
 /// A statement that has another outcome on the simulator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
-    /// Who gets the reply.
+    /// The label of the process that got the reply, or a description such as `a property`.
     pub(super) actor: String,
     pub(super) sql: String,
     pub(super) real: Outcome,
     pub(super) simulated: Outcome,
-    /// Whether it counts only because the program has reacted to it.
+    /// Whether the differing reply would be acceptable in itself, like that of `SELECT version()`,
+    /// and is reported only because the program then sent different statements.
     pub(super) is_branch: bool,
 }
 
@@ -85,7 +93,9 @@ impl fmt::Display for Difference {
 }
 
 impl Stop {
-    /// Turns a difference into a doubt, unless the server had the same outcome in an `earlier` run.
+    /// Keeps a difference only if it repeats `earlier`, the difference that a previous run on the
+    /// real server showed. Otherwise the server's own result varies between runs, and the
+    /// difference becomes an inconclusive [`Stop::Doubt`].
     pub(super) fn if_recurring(self, earlier: &Difference) -> Stop {
         let Stop::Differs(later) = &self else {
             return self;
@@ -97,7 +107,8 @@ impl Stop {
             }
             (a, b) => comparison.outcomes_match(a, b),
         };
-        // Other rows of the result may well hold generated values.
+        // The same mismatch in the number of rows also counts as a repetition, because the rows
+        // themselves may contain generated values that differ in each run.
         let counts = |difference: &Difference| match (&difference.real, &difference.simulated) {
             (Outcome::Done(real), Outcome::Done(own)) => Some([shape(real), shape(own)]),
             _ => None,
@@ -112,20 +123,22 @@ impl Stop {
     }
 }
 
-/// The simulators of one run.
+/// The simulators that follow one run of the real server. They differ only in their clock readings,
+/// random values, session IDs and query plans.
 struct Twins<'a> {
     case: &'a Case,
     /// See [`Transcript::names`].
     names: &'a [String],
     all: Vec<Replayer>,
-    /// The number of entries so far, apart from the setup.
+    /// The number of recorded entries, such as requests, that have been followed since the setup.
     entries: i64,
     is_loading: bool,
     /// The number of statements that had the same result and used a table, a sequence or a lock.
     compared: u64,
     /// The texts of the requests that may have changed the state of a table or a session.
     writers: BTreeSet<Arc<str>>,
-    /// Why the server and all twins may have different states or inputs, if they may.
+    /// Set once the state or the inputs of every simulator may differ from the real server's for a
+    /// legitimate reason, which it describes. Any later mismatch is then inconclusive.
     doubt: Option<&'static str>,
     branches: Branches,
 }
@@ -135,14 +148,15 @@ struct Twins<'a> {
 pub(super) struct Summary {
     /// The number of statements that had the same result.
     pub(super) statements: u64,
-    /// The first difference, or else the first doubt.
+    /// The first mismatch that is an error of the simulator or, if there is none, the first reason
+    /// why a run could not be compared to its end.
     pub(super) stop: Option<Stop>,
 }
 
 /// A request, with the replies of the server and of each twin.
 #[derive(Clone, Copy)]
 struct Replies<'a> {
-    /// Who gets the reply.
+    /// The label of the process that got the reply, or a description such as `a property`.
     actor: &'a str,
     sql: &'a str,
     real: &'a BatchResult,
@@ -174,7 +188,8 @@ fn doubt(sql: &str, reason: &str) -> Stop {
     Stop::Doubt(format!("`{}` {reason}", one_line(sql, 60)))
 }
 
-/// Returns whether an error depends on timing or on the rights of the session.
+/// Returns whether an error depends on timing or on the session's privileges, rather than on the
+/// SQL.
 fn is_circumstantial(error: &DbError) -> bool {
     use ErrorClass::{Cancelled, ConnectionLost, Contention, Deadlock, Serialization};
     [
@@ -194,7 +209,7 @@ fn has_rows(result: &QueryResult) -> bool {
 }
 
 impl<'a> Twins<'a> {
-    /// Creates `count` twins, and runs the setup of `run` on them.
+    /// Creates `count` simulators, and runs the recorded setup of `run` on each of them.
     fn load(
         case: &'a Case,
         version: ServerVersion,
@@ -226,7 +241,9 @@ impl<'a> Twins<'a> {
         Ok(twins)
     }
 
-    /// Returns copies of loaded twins, and a further copy of the first for each of `plans`.
+    /// Returns copies of these simulators, which have run the setup, for following one run. For
+    /// each of `plans`, it adds another copy of the first simulator that uses that alternative
+    /// query plan.
     fn start(&self, plans: &[PlanChoice]) -> Twins<'a> {
         let copy = |twin: &Replayer, plans: &[PlanChoice]| {
             let mut twin = twin.copy();
@@ -239,7 +256,8 @@ impl<'a> Twins<'a> {
             all: Vec::from_iter(self.all.iter().map(|twin| copy(twin, &[])).chain(others)),
             is_loading: false,
             compared: 0,
-            // The rows after the setup have been compared.
+            // The rows that the setup wrote have already been compared, so its statements cannot
+            // explain a later mismatch.
             writers: BTreeSet::new(),
             doubt: None,
             branches: Branches::default(),
@@ -247,7 +265,9 @@ impl<'a> Twins<'a> {
         }
     }
 
-    /// Sets each clock to a time that the server may have read, or that is close to one.
+    /// Sets the clock of each simulator before a request. `period` is the time in microseconds
+    /// during which the real server executed the request. Each simulator gets a different time in
+    /// or near that period, so that they disagree on any result that depends on the clock.
     fn set_clocks(&mut self, period: &RangeInclusive<i64>) {
         let start = *period.start();
         let end = *period.end().max(period.start());
@@ -255,7 +275,8 @@ impl<'a> Twins<'a> {
         for (number, twin) in self.all.iter_mut().enumerate() {
             let micros = match (number, self.is_loading) {
                 (1, _) | (5, true) => end,
-                // These reveal a time or a duration that is rounded.
+                // These clocks are off by whole seconds, so that the simulators also disagree on a
+                // time or a duration that is rounded.
                 (2, _) => start - 1_000_000,
                 (3, _) => end + 1_000_000,
                 (4, false) => end + self.entries * 1_000_000,
@@ -347,7 +368,8 @@ impl<'a> Twins<'a> {
             self.doubt = Some(UNORDERED);
         }
         let mut real = exchange.result.clone();
-        // The rows of a portal that is continued belong to an earlier request.
+        // A request that only fetches more rows from a portal executes nothing. Its rows belong to
+        // an earlier request, and are not compared here.
         real.replies.retain(|_| exchange.executes);
         let actor = &*exchange.actor;
         let real = &real;
@@ -364,7 +386,9 @@ impl<'a> Twins<'a> {
         Ok(())
     }
 
-    /// Follows a run, and checks that its programs have done what they can do in the search.
+    /// Sends the requests of a recorded run to the simulators, and compares the replies. If
+    /// `outlines` is given, also checks that a differing reply has not made a program send other
+    /// statements than it did in the search.
     fn follow_run(&mut self, run: &Transcript, outlines: Option<&Outlines>) -> Result<(), Stop> {
         self.follow(&run.run)?;
         let departure = outlines
@@ -419,7 +443,10 @@ impl<'a> Twins<'a> {
         )
     }
 
-    /// Compares the server's reply with those of the twins. A process may send back what it gets.
+    /// Compares the real server's reply to one request with the replies of the simulators.
+    /// `is_for_process` is whether a process gets the reply. A process may send generated values
+    /// back in later requests, so each simulator must then learn which of its own values correspond
+    /// to them.
     fn compare(&mut self, replies: Replies<'_>, is_for_process: bool) -> Result<(), Stop> {
         let Replies {
             sql,
@@ -464,7 +491,8 @@ impl<'a> Twins<'a> {
                 }
                 continue;
             }
-            // Without shared access, the reply describes the server, like those that drivers ask for.
+            // A query that uses no table, sequence or lock describes the server itself, like the
+            // version queries of drivers. Its reply may differ, as may a reply during the setup.
             if is_for_process && (!first.has_shared_access || self.is_loading) {
                 let outcomes = results.differing().map(Outcome::Done);
                 self.branches.add_mismatch(replies.difference(outcomes));
@@ -523,8 +551,9 @@ impl<'a> Twins<'a> {
         Err(self.judge(replies, reason, outcomes))
     }
 
-    /// Returns whether a request scanned several times on MySQL, whose simulator does not list the
-    /// other orders of such rows.
+    /// Returns whether a request made more than one scan, as a join does, on a database other than
+    /// PostgreSQL. The order of the resulting rows is unspecified, and the MySQL simulator does not
+    /// offer the other orders as alternative plans.
     fn has_unordered_join(&self, replayed: &Replayed) -> bool {
         let scans = replayed
             .trace
@@ -533,13 +562,16 @@ impl<'a> Twins<'a> {
         self.case.database != Dialect::Postgres && scans.count() > 1
     }
 
-    /// Decides whether a mismatch is a difference. `reason` is a doubt that the replies have raised.
+    /// Decides whether a mismatch with the real server is an error of the simulator
+    /// ([`Stop::Differs`]) or may have a legitimate cause ([`Stop::Doubt`]). `reason` is such a
+    /// cause that the caller has already found in the replies.
     fn judge(&self, replies: Replies<'_>, reason: Option<&str>, outcomes: [Outcome; 2]) -> Stop {
         let engine = &self.all[0].engine;
         let matters = |sql: &str| {
             self.writers.contains(sql) || replies.simulated[0].requests.iter().any(|r| **r == *sql)
         };
-        // A plan that cannot be forced stands for all orders of a hash table or an unstable sort.
+        // An alternative plan that cannot be forced on a server represents any order of a hash
+        // table or of an unstable sort, so the server may have used an order that no simulator did.
         let is_open = |plan: &PlanChoice| !plan.is_forcible() && plan.sql().is_some_and(matters);
         let mut known = engine
             .applied_differences()
@@ -562,8 +594,9 @@ impl<'a> Twins<'a> {
     }
 }
 
-/// Compares serial runs on a server with the simulator of `version`, and with the `outlines` of a
-/// search on it.
+/// Compares `runs`, in which the processes ran one after another on a real server, with the
+/// simulator of `version`. If `outlines` is given, also compares the programs' statements with
+/// those that they sent in the search on the simulator.
 pub(super) fn compare(
     case: &Case,
     version: ServerVersion,
@@ -573,13 +606,14 @@ pub(super) fn compare(
     let mut summary = Summary::default();
     for group in runs.chunk_by(|_, next| next.setup.is_empty()) {
         let load = |count| match Twins::load(case, version, &group[0], count) {
-            // No alternative plans are listed for the setup, and what is not modeled is approximated.
+            // A mismatch in the setup is only inconclusive. The simulator lists no alternative
+            // plans for the setup, and approximates the features there that it does not model.
             Err(Stop::Differs(_)) if count == TWINS_MAX => Err(Stop::Doubt(
                 "the setup has another result on the server".into(),
             )),
             loaded => loaded,
         };
-        // Two twins usually explain everything, so the others are loaded only for a mismatch.
+        // Two simulators usually suffice, so the full set is loaded only after a mismatch.
         let pair = load(2);
         let mut panel = None;
         for run in group {
@@ -595,7 +629,8 @@ pub(super) fn compare(
             };
             let (mut compared, mut stop, mut plans) = attempt(&pair, &[]);
             let mut tried = None;
-            // The run may get further with more plans, and meet statements that have yet others.
+            // Repeat the run with the alternative query plans of its statements. It may then get
+            // further, and reach statements that have yet more plans.
             while matches!(stop, Some(Stop::Differs(_))) && tried < Some(plans.len()) {
                 if plans.len() > PLANS_MAX {
                     stop = Some(Stop::Doubt(
