@@ -415,7 +415,12 @@ fn a_migration_that_a_deadlock_aborts_is_not_said_to_handle_it() {
 fn the_advice_for_a_migration_names_a_later_transaction_that_deadlocks_too() {
     let transaction = "BEGIN; TRUNCATE a; TRUNCATE b; COMMIT;\n";
     let text = check_migration(&transaction.repeat(2), "no deadlock", 1);
-    assert_contains(&text, "in the later transaction of `TRUNCATE a` at m.sql:2");
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_contains(
+        &text,
+        "a later transaction of the migration deadlocked instead. Make the same change in the \
+         transaction of `TRUNCATE a` at m.sql:2",
+    );
 }
 
 /// Checks a schema change on MySQL beside a transaction whose snapshot can be older.
@@ -469,7 +474,7 @@ fn a_report_without_advice_says_that_no_fix_was_found() {
     let text = rowlock(&directory, &["check", "m.toml", "--fixes=auto"], 1);
     assert_contains(
         &text,
-        "No fix was found: no change has passed its trial (tried: use BEGIN IMMEDIATE).",
+        "No fix was found: none of the tried changes worked (tried: use BEGIN IMMEDIATE).",
     );
 }
 

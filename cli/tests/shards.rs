@@ -287,7 +287,7 @@ fn a_shard_rejects_what_it_cannot_do() {
         ),
         (
             "--shard 1/2 --shard-file plans.toml",
-            "is not that of a shard",
+            "was not written by a shard",
         ),
     ] {
         workspace.assert_refuses(&format!("check job.toml {options}"), message);

@@ -190,7 +190,10 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     let worker = leasing_worker("1 minute").replacen("UPDATE", varying, 1);
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &worker);
-    let expected = ["is nondeterministic, so it was run in", "happened twice"];
+    let expected = [
+        "is nondeterministic, so it was checked in",
+        "happened twice",
+    ];
     assert_reports(&found, 1, &expected);
 }
 

@@ -144,5 +144,5 @@ def test_a_lost_update_is_explained_by_the_loss_of_its_lock(rowlock):
     result = explorer.check()
     assert result.verdict == "violated"
     report = " ".join(result.report.split())
-    assert "an advisory lock ends with its session" in report
+    assert "an advisory lock is released when its session ends" in report
     assert "FOR UPDATE" not in report

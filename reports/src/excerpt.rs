@@ -262,7 +262,7 @@ fn meanwhile(blame: &BlameView) -> Option<String> {
     Some(if other.change.step > blame.check.event {
         format!("{writer} then {write} {table}")
     } else {
-        format!("it misses that {writer} {write} {table}")
+        format!("it does not see that {writer} {write} {table}")
     })
 }
 

@@ -121,7 +121,7 @@ impl ConfirmationReport {
                     .as_ref()
                     .map_or(String::new(), |d| format!(": {d}"));
                 format!(
-                    "reproduced {reproduced} of {rounds} {place}{ignored}; the order cannot be forced{cause}"
+                    "reproduced {reproduced} of {rounds} times {place}{ignored}; the exact order cannot be forced{cause}"
                 )
             }
             Confirmation::Refuted(difference) => format!("not confirmed {place}: {difference}"),

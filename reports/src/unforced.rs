@@ -52,14 +52,16 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
     } = report.reproduction;
     let status = report.status();
     let result = if report.is_reproduced() {
-        format!("reproduced {reproduced} of {rounds}")
+        format!("reproduced {reproduced} of {rounds} times")
     } else {
         "not reproduced".to_owned()
     };
     let method = match evidence {
-        Evidence::Property => "the scenario's processes ran freely, and the property was checked",
+        Evidence::Property => {
+            "the scenario's processes ran in an uncontrolled order instead, and the property was checked"
+        }
         Evidence::Outcomes => {
-            "the schedule's statements ran freely, and their results were compared"
+            "the schedule's statements ran in an uncontrolled order instead, and their results were compared"
         }
     };
     let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "run"));

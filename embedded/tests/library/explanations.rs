@@ -312,11 +312,11 @@ Gap lock: an insert deadlocks on a locked gap between rows
 bob waited in step 5 to insert into the gap between `id = 1` and `id = 20` in `seat.PRIMARY`, which ann had locked in step 2 with a query that matched no row.
 ann waited in step 6 to insert into the gap between `id = 1` and `id = 20` in `seat.PRIMARY`, which bob had locked in step 4 with a query that matched no row.
 ann was chosen as the deadlock victim in step 6.
-Lock order: each one holds a lock that another waits for
+Lock order: each session holds a lock that another waits for
 bob waited in step 5 for the record `id = 1` in `wallet.PRIMARY`, which ann had locked in step 2.
 ann waited in step 6 for the record `id = 2` in `wallet.PRIMARY`, which bob had locked in step 4.
 ann was chosen as the deadlock victim in step 6.
-Lock order: each one holds a lock that another waits for
+Lock order: each session holds a lock that another waits for
 bob waited in step 5 for the `wallet` row with `id = 1`, which ann had locked in step 2.
 ann waited in step 6 for the `wallet` row with `id = 2`, which bob had locked in step 4.
 ann was chosen as the deadlock victim in step 7.

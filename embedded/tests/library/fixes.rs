@@ -516,11 +516,11 @@ fn the_fix_for_a_migration_changes_the_migration() {
         migration_advice("mariadb", single, &[&upgrade]),
     ];
     let expected = "\
-fix: lock the tables first, in the order of the requests, before step `first` of `m` [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE; LOCK TABLE c IN SHARE MODE] [Requests queue behind it while it waits, so set a lock_timeout as well.]
-fix: lock the tables first, in the order of the requests, at the start of the transaction in step `all` of `m` [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE] [Requests queue behind it while it waits, so set a lock_timeout as well.]
+fix: lock the tables first, in the same order as your requests, before step `first` of `m` [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE; LOCK TABLE c IN SHARE MODE] [Requests queue behind LOCK TABLE while it waits, so set a lock_timeout as well.]
+fix: lock the tables first, in the same order as your requests, at the start of the transaction in step `all` of `m` [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE] [Requests queue behind LOCK TABLE while it waits, so set a lock_timeout as well.]
 remedy: lock the tables first without waiting, at the start of the transaction in step `all` of `m`, and retry that transaction after error 55P03 [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE NOWAIT] [On busy tables, that can take many attempts.]
-advice: pause or retry the requests that use the migration's tables in a transaction, for as long as it runs
-remedy: add `SET SESSION lock_wait_timeout = 0; ...; SET SESSION lock_wait_timeout = DEFAULT` around step `alter` of `m`, and retry the statement after error 1205 [This does not limit how long it holds a lock, and the limit applies to each wait.]
+advice: pause or retry the requests that use the migration's tables in a transaction, while the migration runs
+remedy: add `SET SESSION lock_wait_timeout = 0; ...; SET SESSION lock_wait_timeout = DEFAULT` around step `alter` of `m`, and retry the statement after error 1205 [This does not limit how long the migration holds a lock, and the limit applies to each wait.]
 ";
     assert_eq!(all.concat(), expected);
 }
@@ -562,7 +562,8 @@ fn a_chained_transaction_is_locked_at_its_start() {
     let steps = "{ sql = 'BEGIN' }, { sql = 'TRUNCATE c' }, { sql = 'COMMIT AND CHAIN' },
         { name = 'first', sql = 'TRUNCATE a' }, { sql = 'TRUNCATE b' }, { sql = 'COMMIT' }";
     let found = migration_advice("postgres", steps, &[&["TABLE b", "TABLE a"]]);
-    let expected = "fix: lock the tables first, in the order of the requests, before step `first`";
+    let expected =
+        "fix: lock the tables first, in the same order as your requests, before step `first`";
     assert!(found.starts_with(expected), "{found}");
 }
 

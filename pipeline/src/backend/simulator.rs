@@ -113,7 +113,7 @@ impl<'a> Simulator<'a> {
             let status = turn.status;
             let description = match &departure {
                 Departure::Status if rowlock_oracle::is_call(title) => {
-                    format!("{title} ended differently than in the test on the simulator")
+                    format!("{title} ended differently on the simulator than in the test")
                 }
                 Departure::Status => {
                     format!("{title} got status {status} in the test, but not on the simulator")

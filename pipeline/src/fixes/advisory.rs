@@ -9,9 +9,9 @@ const BEHIND_POOLER: &str = "a session-level advisory lock does not work behind 
     on a direct connection, or use `pg_advisory_xact_lock` or its `try` form in a transaction that stays \
     open until the protected work is done";
 
-const LOST_WITH_SESSION: &str = "an advisory lock ends with its session, and its holder can go on without \
-    noticing; write in one transaction on the connection that holds the lock, or make the destination \
-    reject the writes of an earlier holder";
+const LOST_WITH_SESSION: &str = "an advisory lock is released when its session ends, and the code that took it \
+    can keep running without noticing; write in one transaction on the connection that holds the lock, or \
+    make the system that receives the writes reject those of an earlier holder";
 
 /// Returns advice if the cause of a violation is an advisory lock that was behind a pooler or was lost.
 pub(crate) fn advice_on_failed_lock(violation: &Violation) -> Option<&'static str> {

@@ -19,7 +19,7 @@ pub fn mirror(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), 
     if let Target::Simulator(name) = config.target {
         let server = name.map_or("postgres".to_owned(), |name| name.to_string());
         return Err(Failure::Usage(format!(
-            "--on: `mirror` compares the simulator with a live server; specify one, such as --on \
+            "--on: `mirror` compares the simulator with a real server; specify one, such as --on \
              {server}"
         )));
     }

@@ -76,7 +76,9 @@ impl Checker<'_> {
                     }
                 }
                 Err(ProxyError::Unsupported(cause)) => {
-                    reason += &format!("; its result cannot be imported, because {cause}");
+                    reason += &format!(
+                        "; the database that the setup creates on a real server cannot be imported into the simulator, because {cause}"
+                    );
                 }
                 Err(ProxyError::Invalid(cause) | ProxyError::Departed(cause)) => {
                     obstacle = Some(Failure::Usage(cause));
@@ -155,8 +157,8 @@ impl Checker<'_> {
         if selected.case.has_programs() {
             let limit = duration_text(options.time_limit.as_millis() as u64);
             self.progress.notify(&format!(
-                "continuing on {server} for up to {limit}, where each order starts the programs again \
-                 and sleeps take real time: {reason}"
+                "continuing on {server} for up to {limit}, where the programs are restarted for every \
+                 order of statements and their sleeps take real time: {reason}"
             ));
         }
         self.with_server(selected, &target, searched, |checker, backend| {
@@ -166,8 +168,8 @@ impl Checker<'_> {
                 && let Some(bound) = omitted_bound
                 && matches!(exploration.verdict, Verdict::Incomplete(_))
             {
-                let lead =
-                    "no lease expires and no timeout fires there; if the code has neither, set ";
+                let lead = "on a real server, Rowlock cannot make a lease expire or a timeout fire; \
+                            if your code has neither, set ";
                 notes.push(Note::hint(lead).setting(bound, " to 0"));
             }
             if let CaseOutcome::Invalid(problem) | CaseOutcome::Unsupported(problem) = outcome {
@@ -219,7 +221,10 @@ impl Checker<'_> {
             added.extend(dumps.filter_map(save));
         }
         if self.config.write_schedules.is_some() {
-            added.push("no schedule is written for an imported setup".to_owned());
+            added.push(
+                "no schedule file is written, because the setup had to run on a real server"
+                    .to_owned(),
+            );
         }
         notes.splice(0..0, added.into_iter().map(Note::hint));
         exploration.notes.clone_from(notes);
@@ -252,7 +257,9 @@ fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failur
         // SQL that the simulator considers invalid usually is invalid, so the user is not told to
         // install a server.
         Failure::Environment(_) if !is_unsupported => return,
-        Failure::Environment(cause) => format!("a real server would take over, but {cause}"),
+        Failure::Environment(cause) => {
+            format!("Rowlock would check this on a real server instead, but {cause}")
+        }
         // Both errors would end with the output of a program. Show only the real server's error,
         // which is the more reliable one.
         cause if !is_unsupported && diagnostic.span.is_none() => {

@@ -35,7 +35,11 @@ impl Checker<'_> {
             && self.may_search_again(case)
         {
             if case.names_version || is_named_by_variable(case.database) {
-                add_help(rejection, &format!("the simulated server is {NEWEST}"));
+                let help = format!(
+                    "the simulated server is {NEWEST}; if the SQL was written for {PREVIOUS}, \
+                     select that version instead"
+                );
+                add_help(rejection, &help);
                 return self.add_attempt(selected, (attempt, elapsed), report);
             }
             let case = Case {

@@ -90,7 +90,10 @@ pub(crate) fn no_case(origin: Origin) -> String {
     let advice = match origin {
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine => "a program has no variants",
-        Origin::RustTest => "`.on(SERVER)` must name the database with which the check begins",
+        Origin::RustTest => {
+            "`.on(SERVER)` must name the same database as the function that starts the check, \
+             such as `rowlock::postgres()`"
+        }
     };
     format!("no case matches the given filters; {advice}")
 }

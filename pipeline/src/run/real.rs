@@ -102,8 +102,8 @@ impl Checker<'_> {
                 "workers that never exit cannot be checked on SQLite; add the jobs in the setup, and let each worker \
                  exit when it finds no work, or when ROWLOCK_IDLE_FILE tells it that it is idle"
             } else {
-                "episodes need the simulator, because the clock of a real server cannot \
-                           be moved; --confirm repeats a finding on a real server"
+                "workers that never exit can be checked only on the simulator, because the clock of a \
+                 real server cannot be advanced; use --confirm to repeat a finding on a real server"
             };
             return Err(Failure::Usage(message.to_owned()));
         }

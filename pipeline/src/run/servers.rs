@@ -93,7 +93,8 @@ impl Servers {
         let wait = clock_advance(violation);
         let refusal = if wait > time.left() {
             Some(format!(
-                "the schedule waits for {:.1} s, which the time limit of {:?} does not allow",
+                "the schedule waits for {:.1} s, which the time limit of {:?} does not allow; \
+                 raise the limit to confirm it",
                 wait.as_secs_f64(),
                 time.total
             ))
@@ -103,7 +104,7 @@ impl Servers {
             // wait.
             Some(format!(
                 "the schedule advances the clock by {} s, and a confirmation waits for at most {} s; \
-                 shorter durations make it confirmable",
+                 use shorter leases or timeouts to confirm it",
                 wait.as_secs(),
                 MAX_ADVANCE.as_secs()
             ))

@@ -182,7 +182,8 @@ pub(super) fn reserve(path: &Path) -> Result<(), Failure> {
     }
     if !SIGNATURE.as_bytes().starts_with(&start) {
         return Err(Failure::Usage(format!(
-            "--shard-file {}: this file exists and is not that of a shard",
+            "--shard-file {}: this file exists and was not written by a shard; name another file, or \
+             delete this one",
             path.display()
         )));
     }
@@ -233,12 +234,16 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
     if !bytes.starts_with(SIGNATURE.as_bytes()) && !SIGNATURE.as_bytes().starts_with(&bytes) {
         return Err("this file was not written by `rowlock check --shard`".to_owned());
     }
-    let damaged = || "the file is truncated or damaged, or its shard did not finish".to_owned();
+    let damaged = || {
+        "the file is truncated or damaged, or its shard did not finish; run that shard again"
+            .to_owned()
+    };
     let (first, _) = split_line(&bytes).ok_or_else(damaged)?;
     let version = String::from_utf8_lossy(&first[SIGNATURE.len()..]);
     if version != VERSION {
         return Err(format!(
-            "this shard is from Rowlock {version}, but this is Rowlock {VERSION}"
+            "this shard is from Rowlock {version}, but this is Rowlock {VERSION}; use the same \
+             version for the shards and the merge"
         ));
     }
     let (content, _) = bytes
@@ -269,7 +274,9 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
 
 /// Describes a file that is intact but cannot be decoded.
 pub(super) fn other_build(error: &dyn std::fmt::Display) -> String {
-    format!("the shard is from another build of Rowlock: {error}")
+    format!(
+        "the shard is from another build of Rowlock ({error}); use the same build for the shards and the merge"
+    )
 }
 
 fn split_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -68,7 +68,8 @@ impl Shards {
         if let Some(path) = first_difference(&self.header.identity.files, &file::digests(&cases)) {
             return Err(Failure::Usage(format!(
                 "{path} is not what the shards checked: the file, its setup or its server version \
-                 was changed, or it was added or cannot be loaded here"
+                 was changed, or it was added or cannot be loaded here; merge with the same files \
+                 that the shards had"
             )));
         }
         if config.confirm && !config.explore.allow_programs && suite.has_programs() {
@@ -135,9 +136,11 @@ fn read_all(paths: &[PathBuf]) -> Result<(Header, Results), Failure> {
     }
     match &missing[..] {
         [] => Ok((header, results)),
-        [one] => Err(Failure::Usage(format!("shard {one} is missing"))),
+        [one] => Err(Failure::Usage(format!(
+            "shard {one} is missing; pass the files of all shards"
+        ))),
         all => Err(Failure::Usage(format!(
-            "missing shards: {}",
+            "missing shards: {}; pass the files of all shards",
             all.join(", ")
         ))),
     }
@@ -205,7 +208,8 @@ fn join(
             let Some(result) = results.remove(&(case, task.part)) else {
                 let named = &cases[case].named;
                 return Err(Failure::Usage(format!(
-                    "the shards lack a search of {}, {}",
+                    "the shards have no result for {}, {}; run them again with the same files and \
+                     the same build of Rowlock",
                     named.file,
                     named.label()
                 )));

@@ -101,7 +101,7 @@ impl Shard {
             .find(|selected| config.needs_real(selected.case))
         {
             return Err(Failure::Usage(format!(
-                "{}: a search of programs on SQLite cannot be divided into shards",
+                "{}: a search of programs on SQLite cannot be divided into shards; check this file without --shard",
                 selected.named.file
             )));
         }

@@ -62,7 +62,7 @@ impl Debugging {
             steps
                 .find(|(label, _)| *label == self.label)
                 .and_then(|(_, step)| transcript(&process.group, *step))
-                .ok_or_else(|| "the counterexample has no recorded step of this client".to_owned())
+                .ok_or_else(|| "the counterexample has no recorded step of this client; name a client that appears in it".to_owned())
         };
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         findings.extend(found.violations().map(|v| (v.schedule.clone(), part_in(v))));
@@ -85,7 +85,7 @@ impl Debugging {
             .rfind(|(kept, _)| *kept == violation.schedule);
         let Some((_, part)) = found else {
             return Err(refuse(
-                "only a counterexample of a simulator can be served, and this one is from a real server",
+                "only a counterexample that the simulator has found can be debugged, and this one is from a real server",
             ));
         };
         let transcript = part.clone().map_err(|reason| refuse(&reason))?;

@@ -97,7 +97,7 @@ pub(super) fn check(
 /// abandoned search, to the statistics.
 pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Attempt {
     if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
-        let text = format!("{cause}, so it was run in random episodes");
+        let text = format!("{cause}, so it was checked in randomly chosen runs (episodes) instead");
         notes.insert(0, Note::hint(text));
         found.notes.clone_from(notes);
         found.counts.program_runs += runs;
@@ -252,7 +252,7 @@ impl<'a> Runner<'a> {
         }
         if !self.is_repeatable {
             found.notes.push(Note::assumption(
-                "the setup ran on the real clock, so another check with this seed may differ",
+                "the setup ran on the real clock, so repeating the check with the same seed may give a different result",
             ));
         }
         let notes = found.notes.clone();
@@ -268,14 +268,15 @@ fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
         && let Some(client) = programs::clients(case, options).next()
     {
         return Some(format!(
-            "`{}` cannot run under virtual time here, which workers that never exit need",
+            "`{}` cannot run under virtual time here, which workers that never exit need; that \
+             requires Linux on x86-64 with ptrace, and ROWLOCK_SUPERVISOR must not be off",
             client.name
         ));
     }
     let is_left_out = |g: &Guarantee| !is_checkable(g) && !Guarantee::DEFAULT.contains(g);
     let guarantee = guarantees(case, options).find(is_left_out)?;
     Some(format!(
-        "`{guarantee}` cannot be checked for workers that never exit"
+        "`{guarantee}` cannot be checked for workers that never exit; remove that built-in check"
     ))
 }
 
@@ -448,7 +449,8 @@ fn shared_minimum(case: &Case) -> Option<Note> {
     let is_shared = |property: &&Property| matches!(&property.test, Test::Event(test) if test.at_least.is_some() && test.job_pattern.is_none());
     let name = &case.properties.iter().find(is_shared)?.name;
     Some(Note::coverage(format!(
-        "`{name}` does not notice a job without any event; write {JOB_PLACEHOLDER} for its number"
+        "`{name}` counts the events of all jobs together, so it does not detect a job that reports \
+         none; write {JOB_PLACEHOLDER} in its pattern in place of the job's number"
     )))
 }
 
@@ -461,7 +463,7 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         let is_program = |process: &&Process| matches!(process.body, Body::External(_));
         let name = case.processes.iter().find(is_program);
         let name = name.map(|process| process.group.to_string());
-        let advice = Note::hint("state what must never happen instead; for example, ");
+        let advice = Note::hint("add a property that states what must never happen; for example, ");
         return (
             Verdict::Vacuous(VacuousReason::NoSerialEnd(name.unwrap_or_default())),
             Some(advice.setting(Setting::WorkerProperty, "")),
@@ -487,15 +489,15 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         && live.occurred.is_empty()
     {
         let advice = format!(
-            "report an event in the handler, or add a query for the end that returns the \
-             unfinished jobs; {how_to_report}"
+            "report an event in the job handler, or add a property that is checked at the end, \
+             with a query that returns the unfinished jobs; {how_to_report}"
         );
         let verdict = unexercised("nothing shows that a job was handled");
         return (verdict, Some(Note::hint(advice)));
     }
     let bounds = &case.bounds;
     let reason = if case.needs_contention && case.processes.len() > 1 && live.overlaps == 0 {
-        "no worker changed rows while another had a statement under way"
+        "no worker changed rows while another was running a statement"
     } else if bounds.crashes > 0 && live.crashes.during_work == 0 {
         "no worker crashed during a job"
     } else if bounds.drops + bounds.kills > 0 && live.drops.during_work == 0 {

@@ -63,7 +63,7 @@ impl Annotation {
                         level: "notice",
                         file,
                         line,
-                        title: format!("The {} of: {title}", own.role),
+                        title: format!("Related statement ({}) for: {title}", own.role),
                         message,
                     });
                 }

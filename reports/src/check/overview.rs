@@ -122,7 +122,7 @@ impl Group {
             Group::Holds(scope) => format!("{count} hold ({scope})"),
             Group::NoViolation(scope) => format!("{count} found no violation ({scope})"),
             Group::Tolerated => format!("{count} for review but not failing"),
-            Group::PinnedOnly => format!("{count} as pinned"),
+            Group::PinnedOnly => format!("{count} with matching pinned schedules"),
         }
     }
 }
@@ -233,7 +233,7 @@ pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
             bounds.push("atomic statements on SQLite".to_owned());
         }
         let text = format!(
-            "scope: {} (whichever a file names); unless its line says otherwise: {}",
+            "scope: {} (whichever a file names); unless a file's result says otherwise: {}",
             names.join(", "),
             bounds.join("; ")
         );

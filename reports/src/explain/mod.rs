@@ -212,7 +212,7 @@ pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> P
 /// Says that a process runs between two writes of another process, and so sees the first write but
 /// not the second. `reader` is the label of the reading process, if it is known.
 pub(crate) fn onlooker(reader: Option<&str>) -> Phrase {
-    let what = " runs in between, and sees only the first";
+    let what = " runs in between, and sees only the first write";
     match reader {
         Some(reader) => phrase![session(reader), what],
         None => phrase!["another process", what],
@@ -253,12 +253,12 @@ impl Narrator<'_> {
         let meaning = match pattern {
             Pattern::LostUpdate => about(" overwrote a change that it had not seen")?,
             Pattern::CheckThenInsert => about(" checked for rows and missed a concurrent write")?,
-            Pattern::WriteSkew => "each one changed what another had read".into(),
-            Pattern::ReadSkew => about(" saw only a part of the changes of another")?,
+            Pattern::WriteSkew => "each process changed data that another had read".into(),
+            Pattern::ReadSkew => about(" saw only a part of the changes of another process")?,
             Pattern::CheckThenAct if matches!(cause.facts[..], [Fact::Preceded { .. }, ..]) => {
-                about(" relied on data that another was about to change")?
+                about(" relied on data that another process was about to change")?
             }
-            Pattern::CheckThenAct => about(" went on with data that was out of date")?,
+            Pattern::CheckThenAct => about(" continued with data that was out of date")?,
             Pattern::SerializationFailure => {
                 about(" was stopped by a conflict with a concurrent transaction")?
             }
@@ -267,28 +267,32 @@ impl Narrator<'_> {
             Pattern::LockOrder => self
                 .table_order_headline(cause)
                 .or_else(|| self.index_build_headline(cause))
-                .unwrap_or_else(|| "each one holds a lock that another waits for".into()),
+                .unwrap_or_else(|| "each session holds a lock that another waits for".into()),
             Pattern::LockUpgrade if matches!(cause.facts[..], [Fact::NotUpgraded { .. }, ..]) => {
                 about(" began its transaction with a read, and then could not write")?
             }
-            Pattern::JournalSwitch => about(" needed the database file to itself")?,
-            Pattern::TableChanged => about(" was in a transaction that is older than the change")?,
+            Pattern::JournalSwitch => about(" needed exclusive access to the database file")?,
+            Pattern::TableChanged => {
+                about(" was in a transaction that began before the schema change")?
+            }
             Pattern::LockUpgrade => "a lock that is already held cannot be made stronger".into(),
             Pattern::GapLock => "an insert deadlocks on a locked gap between rows".into(),
             Pattern::ExpiredLease => about(" lost its claim when the time ran out")?,
             Pattern::CrashBetweenEffects => about(" did only a part of its work")?,
             Pattern::LostReply if matches!(cause.facts[..], [Fact::Discarded(_), ..]) => {
-                about(" gave up on a statement that took effect")?
+                about(" stopped waiting for a statement that still took effect")?
             }
             Pattern::LostReply => about(" saw an error for a statement that took effect")?,
-            Pattern::StaleRead => about(" did not see a change that another had already made")?,
+            Pattern::StaleRead => {
+                about(" did not see a change that another process had already made")?
+            }
             Pattern::BlindWrite => about(" overwrote a change without checking for it")?,
             Pattern::UnmatchedWrite => about(" no longer found the row that it meant to change")?,
             Pattern::UnchangedRow => about(" got 0 affected rows for a row that exists")?,
             Pattern::ReusedId => about(" changed a new row that has the ID of a deleted one")?,
             Pattern::Cascade => about(" also changed the rows that refer to a row")?,
             Pattern::PartialCommit => about(" committed although a statement had failed")?,
-            Pattern::LockNotAvailable => about(" did not get a lock that another held")?,
+            Pattern::LockNotAvailable => about(" did not get a lock that another session held")?,
             Pattern::LostLock => about(" lost a lock that it had not released")?,
             Pattern::LockTakenTwice => self
                 .shared_lock_headline()
@@ -551,7 +555,7 @@ impl Narrator<'_> {
                 code(table),
                 " ",
                 step(*change),
-                ". A transaction cannot use one that is newer than its snapshot, and must start over"
+                ". A transaction cannot use a table or an index that is newer than its snapshot, and must be retried"
             ],
             Fact::Committed(at) => phrase![
                 "Only that statement was undone, and ",
@@ -597,7 +601,7 @@ impl Narrator<'_> {
             LockFate::Retaken(at) => phrase![
                 " and again ",
                 step(at),
-                ". A lock does not keep out the connection that holds it"
+                ". A connection is never blocked by a lock that it already holds"
             ],
             LockFate::Refused(at) => {
                 phrase![", so ", self.actor(at), " did not get it ", step(at)]

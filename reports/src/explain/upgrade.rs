@@ -50,11 +50,13 @@ impl Narrator<'_> {
                 ". SQLite does not let a transaction write from an old snapshot"
             ],
             UpgradeObstacle::OpenConnection => {
-                ", but another connection had it open. SQLite does not wait for that to leave WAL mode".into()
+                ", but another connection had it open. To leave WAL mode, SQLite does not wait for other connections to close".into()
             }
         };
         let remedy = if is_switch {
-            Phrase::from("Retry the switch, or make it once before other connections open the file")
+            Phrase::from(
+                "Retry the change, or set the journal mode once before other connections open the file",
+            )
         } else {
             phrase![
                 code("BEGIN IMMEDIATE"),

@@ -34,7 +34,7 @@ pub(super) fn instruction(fix: &Fix, summary: &str) -> String {
             is_nowait: false,
             dialect: Dialect::Postgres,
             ..
-        } if tables.len() > 1 => format!("{summary}, in the order of the requests,"),
+        } if tables.len() > 1 => format!("{summary}, in the same order as your requests,"),
         Change::TableLocks { .. } => format!("{summary},"),
         _ => format!("add `{}`", sql(fix).concat()),
     };
@@ -119,24 +119,24 @@ pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
             has_lock_timeout: true,
             ..
         } => {
-            "Requests queue behind it while it waits, so make sure that your lock_timeout is set before it."
+            "Requests queue behind LOCK TABLE while it waits, so make sure that your lock_timeout is set first."
         }
         Change::TableLocks {
             dialect: Dialect::Postgres,
             ..
-        } => "Requests queue behind it while it waits, so set a lock_timeout as well.",
+        } => "Requests queue behind LOCK TABLE while it waits, so set a lock_timeout as well.",
         Change::TableLocks { .. } => {
-            "These tables are then closed to all requests, even for a change that could run online."
+            "This blocks all requests for these tables, even if the schema change could run online."
         }
         Change::LockTimeout {
             dialect: Dialect::Postgres,
             ..
         } => {
-            "This does not limit how long it holds a lock, and a request that is already waiting can \
-             still be a deadlock victim."
+            "This does not limit how long the migration holds a lock, and a request that is \
+             already waiting can still be a deadlock victim."
         }
         Change::LockTimeout { .. } => {
-            "This does not limit how long it holds a lock, and the limit applies to each wait."
+            "This does not limit how long the migration holds a lock, and the limit applies to each wait."
         }
         _ => return None,
     })
@@ -146,8 +146,8 @@ pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
 /// migration then deadlocked. `sender` is the first locking statement of that later transaction.
 pub(super) fn later_deadlock(sender: &Sender) -> String {
     format!(
-        "A trial of such a change ended in another deadlock, in the later transaction of {}. Change \
-         that one too.",
+        "When Rowlock tried this change, a later transaction of the migration deadlocked instead. \
+         Make the same change in the transaction of {}.",
         name(sender)
     )
 }
@@ -163,7 +163,8 @@ pub(super) fn need(
     let first = name(&advice.check);
     let last = name(&advice.act);
     let queue_hint = format!(
-        "Requests for {table} then queue only that long. They still wait while it holds the lock."
+        "Requests for {table} then queue behind the migration only until that timeout. They still \
+         wait while the migration holds the lock."
     );
     let stop_writes = |hint: String| {
         (
@@ -175,40 +176,44 @@ pub(super) fn need(
     let (summary, rest, hint) = match need {
         MigrationNeed::LockTablesFirst => (
             "lock the tables first",
-            format!("and in the order of the requests, with LOCK TABLE before {first}"),
-            "If their orders differ, add NOWAIT and retry. Or change one table in each transaction. A \
-             short lock_timeout keeps the migration from being the victim, but not a request that is \
-             already waiting."
+            format!("and in the same order as your requests, with LOCK TABLE before {first}"),
+            "If the requests lock them in different orders, add NOWAIT and retry the migration. Or \
+             change only one table in each transaction. A short lock_timeout keeps the migration \
+             from being the deadlock victim, but does not protect a request that is already waiting."
                 .to_owned(),
         ),
         MigrationNeed::LockBeforeStatement => (
             "take the locks first",
             format!("with LOCK TABLE, in one transaction with {last}"),
-            "That statement takes several locks, one after another. Use the strongest mode that it \
-             needs, and the order of the requests if it involves more than one table."
+            "That statement takes several locks, one after another. Use the strongest lock mode \
+             that it needs. If it involves more than one table, lock them in the same order as \
+             your requests."
                 .to_owned(),
         ),
         MigrationNeed::SplitTransaction => (
             "split the transaction",
             format!("so that {last} holds no other lock while it waits for {table}"),
-            "Or make the changes in the order of the requests. LOCK TABLE does not accept a sequence \
-             or a materialized view, and for a view it also locks every table that the view reads."
+            "Or change the tables in the order in which your requests use them. LOCK TABLE does \
+             not accept a sequence or a materialized view, and for a view it also locks every \
+             table that the view reads."
                 .to_owned(),
         ),
         MigrationNeed::RetryBesideMigration => (
             "pause or retry the requests",
-            "that use the migration's tables in a transaction, for as long as it runs".to_owned(),
+            "that use the migration's tables in a transaction, while the migration runs".to_owned(),
             format!(
-                "This deadlock is with {last}, but any schema change can have one. The request usually \
-                 gets error 1213 at once. A short lock_wait_timeout only makes that less likely."
+                "This deadlock is with {last}, but any schema change can cause one. The request \
+                 usually gets error 1213 at once. A short lock_wait_timeout only makes that less \
+                 likely."
             ),
         ),
         MigrationNeed::EndOlderTransactions => (
             "keep other sessions from waiting for the migration",
             format!("during {last}, which itself waits for their statements to end"),
-            "Run other schema changes and ANALYZE of its table before or after it, and poll for an \
-             advisory lock with pg_try_advisory_lock. A concurrent build that fails leaves an \
-             invalid index, which must be dropped before a retry."
+            "Run other schema changes and ANALYZE of that table before or after this statement. \
+             Instead of waiting for an advisory lock, poll for it with pg_try_advisory_lock. A \
+             concurrent build that fails leaves an invalid index, which must be dropped before a \
+             retry."
                 .to_owned(),
         ),
         MigrationNeed::LimitLockWait => (
@@ -231,7 +236,7 @@ pub(super) fn need(
         MigrationNeed::RetryMigration => (
             "retry the statement or its transaction",
             format!("if {last} does not get its lock on {table}"),
-            "Or end the transaction that it waits for.".to_owned(),
+            "Or end the transaction that holds the lock.".to_owned(),
         ),
         MigrationNeed::SupportOldRelease => (
             "first deploy code that works with both schemas",
@@ -254,8 +259,9 @@ pub(super) fn need(
                 .to_owned(),
         ),
         MigrationNeed::LockBeforeCleanup => stop_writes(format!(
-            "Or lock {table} against writes from before the cleanup until after that statement. A request \
-             that writes such a row then fails instead of the migration."
+            "Or lock {table} against writes before you clean up the old rows, and keep the lock \
+             until that statement has run. A request that writes such a row then fails instead of \
+             the migration."
         )),
         MigrationNeed::ConstrainBeforeCleanup => stop_writes(format!(
             "Or, before the cleanup, lock {table} in the same transaction, or add the rule as a NOT VALID \

@@ -146,7 +146,8 @@ impl Fix {
         let others = Vec::from_iter(others.map(String::as_str)).join(", ");
         if !others.is_empty() {
             details.push(format!(
-                "The trial also changed the same statement at {others}."
+                "The same statement is also sent at {others}. This fix was checked with the change \
+                 made there too."
             ));
         }
         let getter = self.statements.iter().find_map(|s| s.getter.as_ref());
@@ -227,9 +228,9 @@ impl Unchecked {
             ),
             Need::SharedRow => (
                 "check and change the value in one atomic step".to_owned(),
-                if self.check == self.act { format!("before {act}") } else { format!("instead of {span}") },
+                if self.check == self.act { format!("before {act}") } else { format!("instead of separately in {check} and {act}") },
                 Some(
-                    "It is kept in a session or a cache, which a row lock cannot protect.".to_owned(),
+                    "The value is kept in a session or a cache, which a row lock cannot protect.".to_owned(),
                 ),
             ),
             Need::ReadWithWrite => (
@@ -286,18 +287,26 @@ impl Fixes {
     /// Returns a clause that says why there is no verified fix, or `None` if no fix was looked for.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
         Some(match self.objection {
-            Some(Objection::Duplicates) => "a unique index would reject rows that the tests have",
+            Some(Objection::Duplicates) => {
+                "a unique index would reject rows that exist in your tests"
+            }
             Some(Objection::InsertWithoutCheck) => {
                 "a unique index could reject a request that inserts without this check"
             }
             Some(Objection::UnknownRows) => {
                 "the rows of some tests are unknown, and might violate a unique index"
             }
-            None if self.is_postponed => "the scan ended before its turn; repeat this race alone",
+            None if self.is_postponed => {
+                "the scan ended before it tried fixes for this race; repeat this race alone to try them"
+            }
             None if self.is_interrupted => "the search for a fix was interrupted",
-            None if self.is_out_of_time => "the time limit ended the search for a fix",
-            None if self.is_cut_short => "the search for a fix reached its limit",
-            None if self.tried > 0 => "no change has passed its trial",
+            None if self.is_out_of_time => {
+                "the time limit ended the search for a fix; a longer limit may find one"
+            }
+            None if self.is_cut_short => {
+                "the search for a fix reached its limit before it could verify one"
+            }
+            None if self.tried > 0 => "none of the tried changes worked",
             None => return None,
         })
     }
@@ -326,7 +335,7 @@ mod tests {
             tried: 1,
             ..Fixes::default()
         };
-        let reason = "the scan ended before its turn; repeat this race alone";
+        let reason = "the scan ended before it tried fixes for this race; repeat this race alone to try them";
         assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 
@@ -339,7 +348,7 @@ mod tests {
             ..Fixes::default()
         };
         let reason =
-            "no change has passed its trial (tried: run every transaction at SERIALIZABLE)";
+            "none of the tried changes worked (tried: run every transaction at SERIALIZABLE)";
         assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn render(case: &Case, run: &Run) -> Markup {
                         (text::prose(&advice.evidence))
                     }
                 }
-                @if let Some(shortfall) = shortfall { p.muted { (shortfall) } }
+                @if let Some(shortfall) = shortfall { p.muted { "No fix was found: " (shortfall) "." } }
             }
         }
     }

@@ -71,7 +71,9 @@ impl Checker<'_> {
                 ) {
                     Ok(()) => return Ok(false),
                     Err(cause) => {
-                        let reason = format!("{difference}; the server cannot take over: {cause}");
+                        let reason = format!(
+                            "{difference}; the search could not continue on the real server: {cause}"
+                        );
                         let accepted = exploration.take_violations();
                         exploration.verdict = Verdict::stopped(reason);
                         exploration.add_violations(accepted);
@@ -89,6 +91,6 @@ impl Checker<'_> {
         // allowed to run those programs itself.
         let is_refused = case.has_programs() && !self.config.explore.allow_programs;
         cross_check_obstacle(case, scope)
-            .or(is_refused.then_some("running programs is not allowed"))
+            .or(is_refused.then_some("running the programs requires --allow-programs"))
     }
 }

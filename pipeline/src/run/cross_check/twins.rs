@@ -49,7 +49,8 @@ const DENIALS: [&str; 6] = ["42501", "1044", "1142", "1143", "1227", "1419"];
 /// This and the next two constants are reasons why a mismatch with the real server may not be an
 /// error of the simulator. In a message, each follows the quoted statement.
 const VARIES: &str = "depends on the clock, on a random value or on the query plan";
-const UNORDERED: &str = "may depend on the order of rows or on a known difference";
+const UNORDERED: &str =
+    "may depend on the order of rows or on a known difference between the simulator and the server";
 const GENERATED: &str = "may depend on a value that the server generated";
 
 /// The reason why a run is not compared to its end.
@@ -118,7 +119,10 @@ impl Stop {
         if recurs || has_same_counts || (earlier.is_branch && later.is_branch) {
             self
         } else {
-            doubt(&later.sql, "has another result in each run on the server")
+            doubt(
+                &later.sql,
+                "gives a different result in each run on the real server",
+            )
         }
     }
 }
@@ -546,7 +550,7 @@ impl<'a> Twins<'a> {
             // The server may lack an extension or a setting that the simulator has.
             let is_local = real.error.is_some() && !first.has_shared_access;
             (is_local || real.error.iter().chain(&first.error).any(is_circumstantial))
-                .then_some("fails for a reason other than its SQL")
+                .then_some("fails for a reason such as timing, privileges or a missing extension")
         };
         Err(self.judge(replies, reason, outcomes))
     }
@@ -609,7 +613,7 @@ pub(super) fn compare(
             // A mismatch in the setup is only inconclusive. The simulator lists no alternative
             // plans for the setup, and approximates the features there that it does not model.
             Err(Stop::Differs(_)) if count == TWINS_MAX => Err(Stop::Doubt(
-                "the setup has another result on the server".into(),
+                "the setup gives a different result on the real server".into(),
             )),
             loaded => loaded,
         };
@@ -634,7 +638,7 @@ pub(super) fn compare(
             while matches!(stop, Some(Stop::Differs(_))) && tried < Some(plans.len()) {
                 if plans.len() > PLANS_MAX {
                     stop = Some(Stop::Doubt(
-                        "the statements have too many query plans".into(),
+                        "the statements have too many possible query plans to compare".into(),
                     ));
                     break;
                 }
