@@ -233,13 +233,13 @@ fn findings_are_grouped_by_line_and_ranked() {
         Cut short: 1 of 6 races
           1: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
-          --verbose lists the routes.
+          --verbose lists these races.
 
-        1 bank.py:13          check-then-update  account differs (2 routes)
+        1 bank.py:13          check-then-update  account differs (involves 2 routes)
         2 DELETE /cards/{id}  answer             card differs
         3 bank.py:4           check-then-update  users differs
 
-        Raced 4 of 5 requests that write (1 cut short), and 1 pair.
+        Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         3 errors. Details: rowlock show N. Accept: rowlock accept [N...]
     "#]]
     .assert_eq(&render(&findings, false));
@@ -550,18 +550,20 @@ fn a_finding_says_how_its_race_came_about() {
     expect![[r#"
         error[check-then-update]: key differs
          = POST /keys after 19 such requests, twice at once: 200 and 200.
-         = At a limit: after 19 such requests, two more both succeed. To get there, the scan added the
-           changes of 19 such requests to the rows of the test.
+         = At a limit of the application, such as a quota: after 19 such requests, two more both
+           succeed. To get there, the scan added the changes of 19 such requests to the rows of the
+           test.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
         error[check-then-update]: invoice differs
-         = call shop.bill: If it runs twice at once, both calls return None.
+         = call shop.bill: This can happen if the function runs twice at once.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
         error[check-then-update]: member differs
-         = POST /join with another value, at once: 200 and 200.
-         = No test sends request-2: the scan made it from request-1, by substituting `ano@example.com`
-           for `ann@example.com` in `member.email`. It assumes that the application accepts that too.
+         = POST /join with a copy that has other values, at once: 200 and 200.
+         = request-2 does not come from a test. It is a copy of request-1 with other values, as from a
+           second user: the scan substituted `ano@example.com` for `ann@example.com` in `member.email`.
+           The scan assumes that the application accepts such values too.
          = also affects: log
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
@@ -569,8 +571,8 @@ fn a_finding_says_how_its_race_came_about() {
         2 bank.py:4  check-then-update  invoice differs
         3 bank.py:3  check-then-update  member differs
 
-        Raced 2 of 2 requests that write, 1 of 1 direct call, 1 at a limit, 1 against another value, and 0
-          pairs.
+        Raced 2 of 2 requests that write, 1 of 1 direct call, 1 at a limit of the application, 1 against a
+          copy with other values, and 0 pairs of different requests.
         3 errors. Details: rowlock show N. Accept: rowlock accept [N...]
     "#]].assert_eq(&render(&findings, false));
 }
@@ -609,11 +611,12 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
         Skipped: 2 of 2 races with a direct call
           2: an argument is a model object
             remedy: none is known; to leave the route out, use --exclude
-          --verbose lists the routes.
+          --verbose lists these races.
 
-        Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs.
+        Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 3 races. Left out: 3 similar requests (see --thorough).
+          Skipped or cut short: 2 of 3 races. Not raced: 3 requests similar to others
+          (--thorough races those too).
     "#]].assert_eq(&render(&findings, false));
 }
 
@@ -635,15 +638,15 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
         Base: 0123456789, the merge base with main
-        Affected routes (paired only within the tests that send them): POST /a
+        Affected routes (paired only with requests of the tests that send them): POST /a
         Changes that were not checked:
           startup code, such as settings and models (checked only if it alters SQL or a table)
           test files: test_a.py; test_b.py
           dependencies (the base runs with the same packages): uv.lock
 
-        Raced 1 of 1 request that the change affects, and 0 pairs.
+        Raced 1 of 1 request that the change affects, and 0 pairs of different requests.
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Left out: 3 similar requests (see --rowlock-thorough).
+          Not raced: 3 requests similar to others (--rowlock-thorough races those too).
     "#]].assert_eq(&render(&Findings::new(&scan, &policy(Vec::new())), false));
 }
 
@@ -682,7 +685,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
         Accepted:
-          bank.py:13          check-then-update  account differs (2 routes)
+          bank.py:13          check-then-update  account differs (involves 2 routes)
           DELETE /cards/{id}  answer             card differs
           bank.py:4           check-then-update  users differs
 
@@ -696,12 +699,13 @@ fn a_pass_states_its_bound_and_its_gaps() {
           1: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
             remedy: raise --max-time, or divide the scan with --shard
-        Baseline: 1 line matched nothing in this scan
+        Baseline: 1 line matched no finding of this scan. You can delete a line if its race has been fixed,
+          and was not merely skipped or excluded.
 
-        Raced 4 of 5 requests that write (1 cut short), and 1 pair.
+        Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
-          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Left out: 3 similar
-          requests (see --thorough).
+          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Not raced: 3
+          requests similar to others (--thorough races those too).
     "#]].assert_eq(&render(&findings, true));
 }
 
