@@ -70,7 +70,11 @@ impl FindingKind {
         match self {
             FindingKind::Twice => ("twice", "Done twice", true),
             FindingKind::Lost => ("lost", "Reported success, but its write is lost", true),
-            FindingKind::Failed => ("failed", "Crashed, and its work is missing", true),
+            FindingKind::Failed => (
+                "failed",
+                "Failed with an error, and its work is missing",
+                true,
+            ),
             FindingKind::Broken => (
                 "broken",
                 "The migration and the running code are incompatible",
