@@ -229,7 +229,7 @@ fn findings_are_grouped_by_line_and_ranked() {
 
         Skipped: 1 of 6 races
           1: it hangs
-            remedy: none is known; to leave the route out, use --exclude
+            remedy: to exclude the route, use --exclude
         Cut short: 1 of 6 races
           1: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
@@ -610,7 +610,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
         Recorded: 20 requests from 4 tests; 9 writing
         Skipped: 2 of 2 races with a direct call
           2: an argument is a model object
-            remedy: none is known; to leave the route out, use --exclude
+            remedy: to exclude the route, use --exclude
           --verbose lists these races.
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
@@ -694,7 +694,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Skipped: 1 of 6 races
           1: it hangs
             POST /upload (test_bank.py::test_it)
-            remedy: none is known; to leave the route out, use --exclude
+            remedy: to exclude the route, use --exclude
         Cut short: 1 of 6 races
           1: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
@@ -918,7 +918,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"basis":"plain","routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --exclude","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"to exclude the route, use --exclude","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
         {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"writing":9}
     "#]].assert_eq(rest);

@@ -193,6 +193,8 @@ def assert_skips_name_their_causes(world):
     assert sorted(skipped) == sorted(causes)
     for route, cause in causes.items():
         assert cause in skipped[route]["reason"]
+    assert "trust-service" in skipped["/broker"]["remedy"]
+    assert "-service" not in skipped["/broker"]["reason"]
     raced = {*found, *(r.removeprefix("POST ") for f in found.values() for r in f["other_routes"])}
     assert set(ROUTES) - set(causes) <= raced
 

@@ -25,7 +25,7 @@ impl Mismatch {
     /// cut short. There are none for a race with a finding. It is never repeated, since the user
     /// has already been told of that finding.
     pub(super) fn of_race(report: &RaceReport) -> &'static [Mismatch] {
-        use Reason::{Departed, Failed, Other, Simulator};
+        use Reason::{Denied, Departed, Failed, Other, Simulator};
         match &report.coverage {
             _ if !report.occurrences.is_empty() => &[],
             Coverage::Complete => &[],
@@ -33,7 +33,7 @@ impl Mismatch {
                 &[Self::Times, Self::Schema]
             }
             Coverage::Skipped(reason) | Coverage::CutShort(reason) => match reason {
-                Departed(_) | Simulator(_) | Failed(_) | Other(_) => &[Self::Times],
+                Denied { .. } | Departed(_) | Simulator(_) | Failed(_) | Other(_) => &[Self::Times],
                 _ => &[],
             },
         }
@@ -116,10 +116,15 @@ mod tests {
     fn only_a_failure_that_the_database_may_have_caused_repeats_a_race() {
         use Coverage::{Complete, CutShort, Skipped};
         let text = String::new;
+        let denied = Reason::Denied {
+            cause: text(),
+            remedy: text(),
+        };
         for (coverage, runs, expected) in [
             (Skipped(Reason::Other(text())), 0, &[Times, Schema][..]),
             (Skipped(Reason::Other(text())), 1, &[Times]),
             (CutShort(Reason::Other(text())), 0, &[Times]),
+            (Skipped(denied), 0, &[Times]),
             (Skipped(Reason::Departed(text())), 0, &[Times]),
             (Skipped(Reason::Simulator(text())), 0, &[Times]),
             (CutShort(Reason::Failed(text())), 1, &[Times]),

@@ -192,10 +192,7 @@ fn reason_for(denial: &Denial) -> Reason {
     if denial.needs_namespaces() {
         Reason::Machine { cause, remedy }
     } else {
-        Reason::Obstacle {
-            cause,
-            remedy: Some(remedy),
-        }
+        Reason::Denied { cause, remedy }
     }
 }
 

@@ -167,7 +167,7 @@ pub(super) fn run(
         failure: None,
     };
     let (specs, denial) =
-        Scanning::with_machine_denial(|| supervise::catch(|| follow_ups(&mut prober, probe)));
+        Scanning::with_denial(|| supervise::catch(|| follow_ups(&mut prober, probe)));
     let specs = specs.unwrap_or_else(|panic| {
         prober.racer.discard_server(&probe.spec);
         lock(prober.racer.context.results).skip_limit(&probe.spec, &panic.to_string());
@@ -176,7 +176,8 @@ pub(super) fn run(
     prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
     let mut results = lock(prober.racer.context.results);
     results.cost += prober.cost;
-    if let Some(denial) = denial {
+    // Only a denial that another machine would not cause makes a probe count as a skipped race.
+    if let Some(denial) = denial.filter(|denial| denial.needs_namespaces()) {
         results.deny_probe(assignment.position, &probe.spec, reason_for(&denial));
     }
     if let Some(gap) = prober.gap {

@@ -368,7 +368,7 @@ impl<'a> Racer<'a> {
             Some(proxy) => attempt.on_server(proxy, &case),
             None => attempt.on_simulator(case),
         };
-        let (ending, denial) = Scanning::with_machine_denial(|| supervise::catch(race));
+        let (ending, denial) = Scanning::with_denial(|| supervise::catch(race));
         let ending = ending.flatten().unwrap_or_else(|failure| {
             self.discard_server(spec);
             Err(Reason::Failed(failure.to_string()))

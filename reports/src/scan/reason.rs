@@ -18,6 +18,14 @@ pub enum Reason {
         /// The action that would remove the obstacle, if there is one.
         remedy: Option<String>,
     },
+    /// Rowlock has blocked an action that a request needs, such as a connection to a service that
+    /// the user has neither allowed nor trusted.
+    Denied {
+        /// What the application was denied.
+        cause: String,
+        /// How to permit the action, or to avoid it.
+        remedy: String,
+    },
     /// This machine cannot run a request safely, although another machine could, as when it forbids
     /// user namespaces. The scan then does not pass.
     Machine {
@@ -48,6 +56,7 @@ impl Reason {
             }
             Reason::Interrupted => "the scan was interrupted",
             Reason::Obstacle { cause: text, .. }
+            | Reason::Denied { cause: text, .. }
             | Reason::Machine { cause: text, .. }
             | Reason::Departed(text)
             | Reason::Simulator(text)
@@ -67,7 +76,7 @@ impl Reason {
             Reason::NotSentAgain | Reason::Departed(_) => "not-repeatable",
             Reason::Simulator(_) => "simulator",
             Reason::Unfinished(_) => "unfinished",
-            Reason::Failed(_) | Reason::Other(_) => "other",
+            Reason::Denied { .. } | Reason::Failed(_) | Reason::Other(_) => "other",
         }
     }
 
@@ -82,6 +91,7 @@ impl Reason {
     pub fn remedy(&self, prefix: &str) -> String {
         let budget = format!("--{prefix}max-time");
         let sharding = format!("divide the scan with --{prefix}shard");
+        let exclusion = format!("to exclude the route, use --{prefix}exclude");
         match self {
             Reason::OutOfTime => format!("raise {budget}, or {sharding}"),
             Reason::NotSentAgain => "make each test behave the same when it runs again, for \
@@ -92,6 +102,7 @@ impl Reason {
                 remedy: Some(remedy),
                 ..
             }
+            | Reason::Denied { remedy, .. }
             | Reason::Machine { remedy, .. } => remedy.clone(),
             Reason::Departed(_) => "the request must behave as in its test when it is sent again, \
                 so keep the state that it depends on in the database (other services are not reset \
@@ -105,9 +116,11 @@ impl Reason {
                  limits can be raised"
                     .to_owned()
             }
-            Reason::Obstacle { remedy: None, .. } | Reason::Failed(_) | Reason::Other(_) => {
-                format!("none is known; to leave the route out, use --{prefix}exclude")
-            }
+            Reason::Failed(_) => format!(
+                "please report this as a bug in Rowlock, unless the error shows another cause, \
+                 such as a full disk; {exclusion}"
+            ),
+            Reason::Obstacle { remedy: None, .. } | Reason::Other(_) => exclusion,
         }
     }
 }
@@ -115,5 +128,26 @@ impl Reason {
 impl From<String> for Reason {
     fn from(text: String) -> Reason {
         Reason::Other(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denial_has_its_own_remedy_and_only_an_error_asks_for_a_bug_report() {
+        let denied = Reason::Denied {
+            cause: "it was denied Redis".to_owned(),
+            remedy: "trust Redis".to_owned(),
+        };
+        assert_eq!(denied.as_str(), "it was denied Redis");
+        assert_eq!(denied.remedy(""), "trust Redis");
+        assert_eq!(
+            Reason::Other(String::new()).remedy("rowlock-"),
+            "to exclude the route, use --rowlock-exclude"
+        );
+        let remedy = Reason::Failed(String::new()).remedy("");
+        assert!(remedy.contains("report this as a bug"), "{remedy}");
     }
 }

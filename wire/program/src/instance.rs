@@ -261,12 +261,10 @@ impl Instance {
     /// Returns the program's distinct attempts that were denied, in order.
     pub fn denials(&self) -> Vec<Denial> {
         let denials = self.process.denials();
-        if let Some(denial) = denials
-            .iter()
-            .find(|each| each.ends_run() && each.needs_namespaces())
-            && let Some(scanning) = crate::Scanning::current()
-        {
-            scanning.add_machine_denial(denial);
+        for denial in denials.iter().filter(|denial| denial.ends_run()) {
+            if let Some(scanning) = crate::Scanning::current() {
+                scanning.add_denial(denial);
+            }
         }
         denials
     }

@@ -100,11 +100,13 @@ impl Denial {
         if self.is_function {
             "use the DATABASE_URL that Rowlock sets while the function runs; if the application \
              has read its database URL before that, replace the URL in the `after_fork` callback; \
-             for another service, add its address to `allow_services`"
+             for another service, add its address to `allow_services`, or to `trust_services` if \
+             it cannot affect the result"
         } else {
             "use the DATABASE_URL that Rowlock sets; for another service, pass \
              `--allow-service ADDRESS` to `rowlock run` or set `allow_services` in a scenario; \
-             `--allow-network` opens all addresses"
+             if the service cannot affect the result, use `--trust-service` or `trust_services` \
+             instead; `--allow-network` opens all addresses"
         }
     }
 

@@ -62,9 +62,8 @@ pub struct Scanning {
     databases: Mutex<Vec<ServiceAddress>>,
     examined: Mutex<Vec<Examined>>,
     refusal: OnceLock<DatabaseService>,
-    /// For each thread of Rowlock, the latest action of one of its programs that was denied only
-    /// because this machine forbids user namespaces.
-    machine_denial_by_thread: Mutex<HashMap<ThreadId, Denial>>,
+    /// For each thread of Rowlock, a denial that has ended a run of one of its programs.
+    denial_by_thread: Mutex<HashMap<ThreadId, Denial>>,
     /// The file changes that the application made while the scan recorded its tests. The private
     /// view of the files for each race starts with them.
     pub(crate) changes: OnceLock<RecordedChanges>,
@@ -95,17 +94,21 @@ impl Scanning {
         self.refusal.get().cloned()
     }
 
-    pub(crate) fn add_machine_denial(&self, denial: &Denial) {
-        lock(&self.machine_denial_by_thread).insert(thread::current().id(), denial.clone());
+    /// Records a denial that has ended a run on the calling thread. The first one is kept, but one
+    /// that is due to forbidden user namespaces replaces it, because the scan must then not pass.
+    pub(crate) fn add_denial(&self, denial: &Denial) {
+        let mut denials = lock(&self.denial_by_thread);
+        let id = thread::current().id();
+        if denial.needs_namespaces() || !denials.contains_key(&id) {
+            denials.insert(id, denial.clone());
+        }
     }
 
-    /// Calls `race`, and returns its result. If a program that it ran on the calling thread was cut
-    /// short because this machine [forbids user namespaces](Denial::needs_namespaces), also returns
-    /// that denial. The caller cannot get it from the verdict of a search, which has it only as
-    /// text.
-    pub fn with_machine_denial<T>(race: impl FnOnce() -> T) -> (T, Option<Denial>) {
-        let take =
-            || lock(&Scanning::current()?.machine_denial_by_thread).remove(&thread::current().id());
+    /// Calls `race`, and returns its result. If a denial has [ended the run](Denial::ends_run) of a
+    /// program that it ran on the calling thread, also returns that denial. The caller cannot get
+    /// it from the verdict of a search, which has it only as text.
+    pub fn with_denial<T>(race: impl FnOnce() -> T) -> (T, Option<Denial>) {
+        let take = || lock(&Scanning::current()?.denial_by_thread).remove(&thread::current().id());
         take();
         (race(), take())
     }
@@ -232,16 +235,18 @@ impl Scanning {
             }
             (false, true) => {
                 "if that address is a database, use the ORM's connection instead, which Rowlock \
-                 redirects. Only if it is another kind of service, allow it with \
+                 redirects. For another kind of service, pass `--rowlock-trust-service ADDRESS` if \
+                 it does not affect the result, as is usual for a cache or for metrics, or else \
                  `--rowlock-allow-service ADDRESS`. Every run then really calls the service, so \
                  use a local fake for mail or payments"
             }
             (false, false) => {
                 "if that address is a database, use the DATABASE_URL that Rowlock sets instead. \
                  For a database on localhost, you can also start the scan with its address in \
-                 DATABASE_URL, and Rowlock redirects the connections. Only if it is another kind \
-                 of service, allow it with `--allow-service ADDRESS`. Every run then really calls \
-                 the service, so use a local fake for mail or payments"
+                 DATABASE_URL, and Rowlock redirects the connections. For another kind of \
+                 service, pass `--trust-service ADDRESS` if it does not affect the result, as is \
+                 usual for a cache or for metrics, or else `--allow-service ADDRESS`. Every run \
+                 then really calls the service, so use a local fake for mail or payments"
             }
         }
     }
@@ -286,6 +291,8 @@ mod tests {
     use std::net::TcpListener;
     use std::os::unix::net::UnixListener;
     use std::thread;
+
+    use rowlock_supervisor::{Attempt, Target};
 
     use super::*;
 
@@ -343,6 +350,30 @@ mod tests {
     }
 
     #[test]
+    fn the_first_denial_is_kept_unless_a_later_one_is_due_to_the_machine() {
+        let scanning = Scanning::default();
+        for (path, needs_namespaces, kept) in [
+            ("a", false, "a"),
+            ("b", false, "a"),
+            ("c", true, "c"),
+            ("d", false, "c"),
+        ] {
+            scanning.add_denial(&Denial {
+                attempt: Attempt {
+                    target: Target::File(path.into()),
+                    is_essential: true,
+                    needs_namespaces,
+                },
+                is_function: false,
+                has_failed_to_start: false,
+            });
+            let denials = lock(&scanning.denial_by_thread);
+            let target = &denials[&thread::current().id()].attempt.target;
+            assert_eq!(*target, Target::File(kept.into()));
+        }
+    }
+
+    #[test]
     fn a_database_is_never_suggested_as_a_service() {
         let scanning = Scanning::default();
         scanning.add_database("localhost:7001".parse().unwrap());
@@ -354,6 +385,7 @@ mod tests {
             for is_pytest in [false, true] {
                 let advice = scanning.advice(&Address::Ip(to.parse().unwrap()), is_pytest);
                 assert_eq!(advice.contains("allow-service"), is_suggested, "{to}");
+                assert_eq!(advice.contains("trust-service"), is_suggested, "{to}");
                 assert_eq!(advice.contains("--rowlock-"), is_pytest, "{to}");
             }
         }
