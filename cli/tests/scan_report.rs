@@ -768,7 +768,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         (skipped_change, false, "every request was skipped"),
         (cut_short, false, "no race ran to its end"),
         (ScanReport::default(), false, "no request was recorded"),
-        (all_ignored, false, "exclude every request"),
+        (all_ignored, false, "excluded or not selected"),
         (
             scan_of(vec![skipped("POST /a")]),
             false,

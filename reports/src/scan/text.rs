@@ -541,7 +541,7 @@ fn hint(findings: &Findings<'_>) -> String {
     } else if scan.writing == 0 {
         "no request wrote to the database. Check that the application uses the test database"
     } else {
-        "the routes that you have selected or ignored exclude every request that writes"
+        "every request that writes is on a route that you have excluded or not selected"
     };
     hint.to_owned()
 }
