@@ -178,6 +178,7 @@ pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
     let events = events(&report.replay);
     let frames = Frame::from_events(&events);
     let mut timeline = Timeline::new(&frames, options.width);
+    timeline.steps = step_indexes(&report.replay.steps);
     timeline.palette = options.palette;
     timeline.verbose = options.verbose;
     if let (Some(_), Some((expected, _))) = (report.diverged(), report.difference()) {
@@ -200,6 +201,16 @@ pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
 fn events(replay: &Replay) -> Vec<Event> {
     let steps = replay.steps.iter();
     steps.flat_map(|step| step.events.iter().cloned()).collect()
+}
+
+/// Returns the index of the step for each event of `steps`. A step has several events if it
+/// unblocks other sessions. A timeline numbers the steps instead of the events, so that its numbers
+/// agree with the schedule and with a result such as `differs at step 7`.
+fn step_indexes(steps: &[Step]) -> Vec<usize> {
+    let steps = steps.iter().enumerate();
+    steps
+        .flat_map(|(at, step)| std::iter::repeat_n(at, step.events.len()))
+        .collect()
 }
 
 #[derive(Serialize)]
@@ -307,6 +318,7 @@ pub fn mirror_timeline(report: &MirrorReport, options: &RenderOptions) -> String
         .collect();
     let frames = Frame::from_events(&events);
     let mut timeline = Timeline::new(&frames, options.width);
+    timeline.steps = step_indexes(&steps[..displayed]);
     timeline.palette = options.palette;
     timeline.verbose = options.verbose;
     format!(
@@ -367,7 +379,7 @@ pub fn mirror_json(report: &MirrorReport) -> String {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use rowlock_model::schedule::{Choice, ProcessId, RequestId, Statement};
+    use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId, Statement};
     use rowlock_model::{Dialect, Isolation, QueryResult};
     use rowlock_scenarios::replay::FinalQuery;
 
@@ -431,6 +443,27 @@ mod tests {
             },
             tries: 1,
         }
+    }
+
+    #[test]
+    fn a_session_that_a_step_unblocks_gets_no_number() {
+        let mut report = replayed(Conclusion::Confirmed, StepVerdict::Same);
+        let events = &mut report.replay.steps[0].events;
+        let resumed = Event {
+            choice: Choice::Resume(SessionId(1)),
+            actor: "b".into(),
+            statement: None,
+            ..events[0].clone()
+        };
+        events.push(resumed);
+        let options = RenderOptions {
+            width: 160,
+            ..render_options()
+        };
+        let text = timeline(&report, &options);
+        let rows = text.lines().filter(|line| line.contains("take"));
+        let starts = Vec::from_iter(rows.filter_map(|line| line.split_whitespace().next()));
+        assert_eq!(starts, ["1", "take", "2"], "{text}");
     }
 
     #[test]

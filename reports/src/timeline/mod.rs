@@ -35,6 +35,9 @@ const GAP: usize = 2;
 pub struct Timeline<'a> {
     /// The events, in order.
     pub frames: &'a [Frame],
+    /// For each event, the index of the step that it belongs to. Only the first event of a step
+    /// shows the step's number. By default, each event is a step of its own.
+    pub steps: Vec<usize>,
     /// The indexes of the events to highlight as part of a violation.
     pub highlighted: &'a [usize],
     /// Annotations by event index, such as the outcome that a replay saw instead.
@@ -52,6 +55,7 @@ impl<'a> Timeline<'a> {
     pub fn new(frames: &'a [Frame], width: usize) -> Timeline<'a> {
         Timeline {
             frames,
+            steps: (0..frames.len()).collect(),
             highlighted: &[],
             notes: BTreeMap::new(),
             width,
@@ -86,7 +90,8 @@ impl<'a> Timeline<'a> {
                 && (outcome_text.tone == Tone::Failed
                     || width(&outcome_text.text) > MIN_COLUMN_WIDTH)
             {
-                out.push_str(&format!("{:>6}  → {}\n", index + 1, outcome_text.text));
+                let number = self.steps[index] + 1;
+                out.push_str(&format!("{number:>6}  → {}\n", outcome_text.text));
             }
         }
         if out.is_empty() {
@@ -107,7 +112,7 @@ impl<'a> Timeline<'a> {
             if !self.verbose && !shortened[index] && statement.args.is_empty() {
                 continue;
             }
-            let number = (index + 1).to_string();
+            let number = (self.steps[index] + 1).to_string();
             match order.iter().position(|s| *s == statement) {
                 Some(at) => numbers[at].push(number),
                 None => {
@@ -302,10 +307,13 @@ impl<'a> Renderer<'a> {
 
     fn number(&self, index: usize) -> String {
         let digits = self.gutter - 4;
-        let number = paint(
-            self.timeline.palette.dim,
-            &format!("{:>digits$}", index + 1),
-        );
+        let steps = &self.timeline.steps;
+        let number = if index > 0 && steps[index - 1] == steps[index] {
+            " ".repeat(digits)
+        } else {
+            let number = steps[index] + 1;
+            paint(self.timeline.palette.dim, &format!("{number:>digits$}"))
+        };
         let mark = if self.timeline.highlighted.contains(&index) {
             paint(self.timeline.palette.bad, "●")
         } else {
