@@ -157,12 +157,12 @@ fn select<'a>(
     Ok(items)
 }
 
-/// Builds the usage error for a selection that matches no schedule. It lists the databases that do
-/// have schedules.
+/// Builds the usage error for a selection that matches no schedule. It lists the databases and
+/// isolation levels that do have schedules.
 fn no_schedule_error(loaded: &[InputFile]) -> Failure {
     let all = select_items(loaded, &CaseFilter::default(), &[]);
-    let databases: BTreeSet<&str> = all.iter().map(|item| item.case.database.name()).collect();
-    if databases.is_empty() {
+    let targets: BTreeSet<String> = all.iter().map(|item| item.case.target()).collect();
+    if targets.is_empty() {
         return Failure::Usage(
             "no schedule to run: the scenarios have no pinned schedules; `rowlock check \
              FILE` saves a schedule for each violation and prints the command that replays \
@@ -170,11 +170,11 @@ fn no_schedule_error(loaded: &[InputFile]) -> Failure {
             .to_owned(),
         );
     }
-    let databases: Vec<&str> = databases.into_iter().collect();
+    let targets: Vec<String> = targets.into_iter().collect();
     Failure::Usage(format!(
         "no schedule matches the given filters: the available schedules are for {} and are \
-         excluded by --on or another option",
-        databases.join(", ")
+         excluded by --on, --isolation or another option",
+        targets.join(", ")
     ))
 }
 
