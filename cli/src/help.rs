@@ -35,7 +35,8 @@ pub(crate) fn parse_args() -> Args {
     let words: Vec<OsString> = std::env::args_os().skip(1).collect();
     // Both forms accept the same arguments, so it does not matter if the `-h` is a program's.
     let is_short = words.is_empty() || words.iter().any(|word| word == "-h");
-    let mut command = hide_passwords(Args::command()).mut_subcommands(put_examples_first);
+    let command = ignore_empty_variables(Args::command());
+    let mut command = hide_passwords(command).mut_subcommands(put_examples_first);
     if is_short {
         command = short::shorten(command);
     }
@@ -52,6 +53,20 @@ fn put_examples_first(command: Command) -> Command {
     command
         .help_template(template)
         .mut_subcommands(put_examples_first)
+}
+
+/// Treats an empty environment variable as unset, instead of as the value of its option. CI systems
+/// often set a variable to the empty string if no value is configured.
+fn ignore_empty_variables(command: Command) -> Command {
+    let command = command.mut_args(|arg| {
+        let value = arg.get_env().and_then(std::env::var_os);
+        if value.is_some_and(|value| value.is_empty()) {
+            arg.env(None::<&'static str>)
+        } else {
+            arg
+        }
+    });
+    command.mut_subcommands(ignore_empty_variables)
 }
 
 /// Hides the values of environment variables that contain a password, which the help could wrap.

@@ -18,6 +18,20 @@ fn check(directory: &Path, lines: &str) -> (i32, String) {
 }
 
 #[test]
+fn an_empty_variable_is_like_an_unset_one() {
+    let directory = directory();
+    let (expected, _) = check(directory.path(), "");
+    assert_ne!(expected, 2);
+    let mut command = crate::rowlock_command();
+    command.current_dir(directory.path());
+    for name in ["MAX_TIME", "MAX_MEMORY", "MAX_STATES", "SEED", "FIXES"] {
+        command.env(format!("ROWLOCK_{name}"), "");
+    }
+    let output = command.args(["check", "s.toml"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(expected), "{output:?}");
+}
+
+#[test]
 fn an_error_in_the_value_of_an_option_is_placed_there() {
     let directory = directory();
     let command = shell_command("SELECT 1");

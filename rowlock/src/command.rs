@@ -35,7 +35,8 @@ pub(crate) fn check(
 ) -> Result<Outcome, Error> {
     let found = locate::command().map_err(Error::new)?;
     let mut command = Command::new(&found.path);
-    if expects_violation && std::env::var_os("ROWLOCK_FIXES").is_none() {
+    let fixes = std::env::var_os("ROWLOCK_FIXES");
+    if expects_violation && fixes.is_none_or(|value| value.is_empty()) {
         // Use the variable, because passing `--fixes` would conflict with a `--fixes` among the
         // test's own options.
         command.env("ROWLOCK_FIXES", "never");
