@@ -50,7 +50,9 @@ function findBinary() {
   } catch {
     throw new Error(
       `the package rowlock-${platform}, which contains the executable, is not installed; install ` +
-        "rowlock again on this machine, with optional dependencies (`npm install --include=optional`)",
+        "rowlock again on this machine, with optional dependencies (`npm install --include=optional`). " +
+        "If you have installed rowlock from a clone of its repository, set ROWLOCK_BIN to the executable " +
+        "that you have built",
     );
   }
 }

@@ -47,7 +47,7 @@ for (const signal of ["INT", "TERM", "HUP"]) {
 test("a missing executable is explained, and is not a finding", () => {
   const windows = "--import=data:text/javascript,Object.defineProperty(process,'platform',{value:'win32'})";
   for (const [result, message] of [
-    [run(""), /^error: the package rowlock-\w+-\w+, .* is not installed/],
+    [run(""), /^error: the package rowlock-\w+-\w+, .* is not installed.* set ROWLOCK_BIN/],
     [run(launcher), /^error: ROWLOCK_BIN is .*, which is not a rowlock executable/],
     [spawnSync(process.execPath, [windows, launcher], options("")), /^error: there is no .* for win32-/],
   ]) {
