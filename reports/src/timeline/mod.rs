@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 
 use anstyle::Style;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Loss, Statement};
 
 use rowlock_model::redact::mask;
@@ -478,7 +479,14 @@ fn joined_style(frame: &Frame, outcome: Style) -> Style {
 pub(crate) fn action_text(frame: &Frame) -> String {
     let step = frame.step.as_deref().unwrap_or_default();
     let with = |verb: &str| format!("{step} {verb}").trim_start().to_owned();
+    let action = frame.statement.as_ref().and_then(Statement::action);
+    let is_effect = matches!(
+        action,
+        Some(ClientAction::Report(_) | ClientAction::Call(_))
+    );
     match frame.kind {
+        // The step's name would only repeat its statement, as in `report: (report job 7 lost)`.
+        EventKind::Step if is_effect => String::new(),
         EventKind::Resume | EventKind::Continue => with("resumes"),
         EventKind::Route(backend) => {
             with(&format!("on server connection {}", u16::from(backend) + 1))

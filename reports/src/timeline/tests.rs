@@ -229,6 +229,17 @@ fn arguments_messages_and_notes() {
 }
 
 #[test]
+fn a_reported_event_is_shown_without_the_name_of_its_step() {
+    let choice = Choice::Step(ProcessId(0), RequestId(0));
+    let events = [Event {
+        statement: Some(ClientAction::Report("job 7 lost".into()).to_statement()),
+        ..bare(choice, "sh", Some("report"), None)
+    }];
+    let text = Timeline::new(&Frame::from_events(&events), 80).render();
+    assert_eq!(text, "      sh\n   1  (report job 7 lost)\n");
+}
+
+#[test]
 fn color_does_not_affect_alignment() {
     let events = race();
     let frames = Frame::from_events(&events);
