@@ -380,18 +380,7 @@ impl Narrator<'_> {
                 phrase![self.actor(*at), what, step(*at)]
             }
             Fact::Wrote(changes) => {
-                let steps = changes
-                    .chunk_by(|a, b| (a.step, a.kind, &a.table) == (b.step, b.kind, &b.table));
-                let steps = steps.map(|rows| match rows {
-                    [change] => by_author(change),
-                    _ => {
-                        let first = &rows[0];
-                        let count = format!("{} rows of ", rows.len());
-                        let what = phrase![verb(first), count.as_str(), code(&first.table)];
-                        phrase![self.actor(first.step), what, " ", step(first.step)]
-                    }
-                });
-                phrase!["The ", self.noun, " occurred after ", list(steps)]
+                phrase!["The ", self.noun, " occurred after ", self.writes(changes)]
             }
             Fact::Waits { .. } => self.table_wait(fact).or_else(|| self.wait(fact))?,
             // Workers that never exit sleep between their polls, so the clock advances many times.
@@ -427,6 +416,41 @@ impl Narrator<'_> {
             _ => self.result(fact)?,
         };
         Some(phrase![clause, "."])
+    }
+
+    /// Lists writes in clauses. The rows that one statement changed in a table are only counted.
+    /// Consecutive statements that changed one row in the same way share a clause, as in `the row
+    /// was updated by A in step 1 and by B in step 3`.
+    fn writes(&self, changes: &[Change]) -> Phrase {
+        let statements: Vec<&[Change]> = changes
+            .chunk_by(|a, b| (a.step, a.kind, &a.table) == (b.step, b.kind, &b.table))
+            .collect();
+        let groups = statements.chunk_by(|a, b| match (*a, *b) {
+            // Rows that have no key may be different rows.
+            ([a], [b]) => {
+                !a.key.is_empty() && (a.kind, &a.table, &a.key) == (b.kind, &b.table, &b.key)
+            }
+            _ => false,
+        });
+        let clauses = groups.map(|group| {
+            let first = &group[0][0];
+            let author = self.actor(first.step);
+            match (group.len(), group[0].len()) {
+                (1, 1) => phrase![author, " ", changed(first)],
+                (1, rows) => {
+                    let count = format!("{rows} rows of ");
+                    let what = phrase![verb(first), count.as_str(), code(&first.table)];
+                    phrase![author, what, " ", step(first.step)]
+                }
+                _ => {
+                    let steps = group.iter().map(|rows| rows[0].step);
+                    let authors = steps.map(|at| phrase!["by ", self.actor(at), " ", step(at)]);
+                    let object = row(&first.table, &first.key);
+                    phrase![object, " was", verb(first), list(authors)]
+                }
+            }
+        });
+        list(clauses)
     }
 
     /// Says who took the row of a [`Fact::Expired`], given the steps of its two writes.

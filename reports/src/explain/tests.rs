@@ -60,3 +60,42 @@ fn a_reader_bypasses_the_tuple_lock_queue() {
     "#]]
     .assert_eq(&lines(&describe_locks(&trace, 1)));
 }
+
+#[test]
+fn consecutive_writes_to_one_row_share_a_clause() {
+    let frames = ["A", "B", "A"].map(|actor| Frame {
+        actor: actor.to_owned(),
+        kind: EventKind::Step,
+        step: None,
+        statement: None,
+        outcome: None,
+        stack: Vec::new(),
+    });
+    let trace = trace(Vec::new());
+    let narrator = Narrator {
+        frames: frames.iter().collect(),
+        trace: &trace,
+        noun: "violation",
+    };
+    let update = |step: usize, id: Option<&str>| Change {
+        step,
+        kind: ChangeKind::Update,
+        table: "job".to_owned(),
+        key: Vec::from_iter(id.map(|id| ("id".to_owned(), id.to_owned()))),
+    };
+    let keyed = [
+        update(0, Some("1")),
+        update(1, Some("1")),
+        update(2, Some("2")),
+    ];
+    assert_eq!(
+        narrator.writes(&keyed).to_string(),
+        "the `job` row with `id = 1` was updated by A in step 1 and by B in step 2 and A updated \
+         the `job` row with `id = 2` in step 3"
+    );
+    let keyless = [update(0, None), update(1, None)];
+    assert_eq!(
+        narrator.writes(&keyless).to_string(),
+        "A updated a row of `job` in step 1 and B updated a row of `job` in step 2"
+    );
+}
