@@ -35,8 +35,8 @@ impl std::fmt::Display for Coverage {
     /// Always shows both estimates. The unseen mass can be small although most states are unseen,
     /// if those states are rare, like the ones after a late fault.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let distinct = self.distinct;
-        let at_least = self.chao1();
+        let distinct = with_separators(self.distinct);
+        let at_least = with_separators(self.chao1().round() as u64);
         if self.limit_reached {
             return write!(
                 f,
@@ -45,7 +45,7 @@ impl std::fmt::Display for Coverage {
         }
         write!(
             f,
-            "visited {distinct} distinct states of at least {at_least:.0} (Chao1 estimate), "
+            "visited {distinct} distinct states of at least {at_least} (Chao1 estimate), "
         )?;
         match self.once {
             0 => write!(
@@ -53,10 +53,10 @@ impl std::fmt::Display for Coverage {
                 "each more than once, so new ones are unlikely (Good-Turing estimate)"
             )?,
             _ => {
-                let new = self.unseen_mass();
+                let new = percentage(self.unseen_mass());
                 write!(
                     f,
-                    "and a further step would reach a new one with probability {new:.1e} \
+                    "and a further step would reach a new one with a probability of {new} \
                      (Good-Turing estimate)"
                 )?;
             }
@@ -65,9 +65,37 @@ impl std::fmt::Display for Coverage {
     }
 }
 
+/// Formats a number with thousands separators, such as `1,234,567`.
+fn with_separators(n: u64) -> String {
+    match n / 1_000 {
+        0 => n.to_string(),
+        thousands => format!("{},{:03}", with_separators(thousands), n % 1_000),
+    }
+}
+
+/// Formats a positive probability as a percentage with at least two significant digits, such as
+/// `93%` or `0.0042%`.
+fn percentage(probability: f64) -> String {
+    let percent = 100.0 * probability;
+    let decimals = (1.0 - percent.log10().floor()).max(0.0) as usize;
+    format!("{percent:.decimals$}%")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_are_readable_at_every_size() {
+        assert_eq!(
+            [0, 999, 2_056, 1_000_007].map(with_separators),
+            ["0", "999", "2,056", "1,000,007"]
+        );
+        assert_eq!(
+            [1.0, 0.931, 0.052, 0.000_042].map(percentage),
+            ["100%", "93%", "5.2%", "0.0042%"]
+        );
+    }
 
     /// Checks the estimates against an example computed by hand.
     #[test]
