@@ -1,6 +1,5 @@
-//! Measures how much each reduction saves on scenario files and prints the table in
-//! `docs/internals/soundness.md`: `cargo run --release -p rowlock-benches --example
-//! reductions_table scenarios/*/*.toml`.
+//! Measures how much each reduction saves on scenario files, and prints the results as a table:
+//! `cargo run --release -p rowlock-benches --example reductions_table scenarios/*/*.toml`.
 //!
 //! Every case is explored exhaustively, even after a violation. Each large case gets a row, as does
 //! the total for each database. No reduction may lose a final state or a violation.

@@ -46,7 +46,7 @@ COLUMNS = {
     "changed_tests": "changed tests",
     "cpu": "CPU s added",
     "cpu_per_request": "CPU s/request",
-    "ratio_to_limit": "x limit",
+    "ratio_to_limit": "x ideal",
 }
 
 Counts = dict[str, Any]
@@ -286,7 +286,8 @@ def main() -> int:
     if ratios := [
         each["ratio_to_limit"] for each in results.values() if each.get("ratio_to_limit")
     ]:
-        print(f"The median Python project costs {statistics.median(ratios):.1f} times its limit.")
+        median = statistics.median(ratios)
+        print(f"The median Python project takes {median:.1f} times its ideal time.")
     missed = [f"{name}: {text}" for name, counts in results.items() for text in shortfalls(counts)]
     for line in missed:
         print(line)
