@@ -97,7 +97,7 @@ def test_a_search_does_not_move_to_a_server_without_its_pooler(rowlock):
     explorer = alone(rowlock, sending("SELECT xmlcomment('a')")).pooler(2)
     result = explorer.options("--real-server=auto").check()
     assert result.verdict == "unsupported"
-    assert "`pooler` cannot be explored on a real server" in " ".join(result.report.split())
+    assert "`pooler` is not supported on a real database" in " ".join(result.report.split())
 
 
 @pytest.mark.usefixtures("real_server")

@@ -407,8 +407,7 @@ fn check_supported(case: &Case) -> Result<(), String> {
     ];
     if let Some((key, _)) = keys.iter().find(|(_, value)| *value > 0) {
         return Err(format!(
-            "`{key}` cannot be explored on a real server; only the simulator supports it, so \
-             remove it to use a real server"
+            "`{key}` is not supported on a real database; remove it, or use the simulator"
         ));
     }
     for step in case.processes.iter().flat_map(Process::steps) {
@@ -419,8 +418,8 @@ fn check_supported(case: &Case) -> Result<(), String> {
         };
         let name = &step.name;
         return Err(format!(
-            "the step `{name}` uses {feature}, which cannot be explored on a real server; \
-             only the simulator supports it, so remove it to use a real server"
+            "the step `{name}` uses {feature}, which is not supported on a real database; \
+             remove it, or use the simulator"
         ));
     }
     match case.guarantees.iter().find(|g| !OBSERVABLE.contains(g)) {
