@@ -23,24 +23,67 @@ class _Option(NamedTuple):
 
 
 _OPTIONS = (
-    _Option("since", "REF", "report only the races that are new since this Git reference"),
-    _Option("on", "DATABASE", "the database on which the requests race", True),
-    _Option("ignore", "TABLE[.COLUMN]", "do not compare this table or column", True),
-    _Option("exclude", "PATTERN", "do not race the routes that match"),
-    _Option("only", "PATTERN", "race only the routes that match"),
-    _Option("baseline", "FILE", "the accepted findings, which do not fail"),
-    _Option("fail-on", "LEVEL", "the findings that fail: violated or error", True),
-    _Option("max-time", "DURATION", "the time budget of the scan"),
-    _Option("jobs", "N", "how many races run at once"),
-    _Option("shard", "I/N", "run only this part of the races"),
-    _Option("thorough", None, "also race requests that are like an earlier one", True),
-    _Option("fixes", "WHEN", "whether to look for fixes"),
-    _Option("html", "FILE", "write an HTML report"),
-    _Option("format", "FORMAT", "the format of the report"),
-    _Option("output", "FILE", "write the report in that format to this file"),
-    _Option("allow-service", "ADDRESS", "let the requests connect to this service", True),
-    _Option("trust-service", "ADDRESS", "let the requests use this service unchecked", True),
-    _Option("no-sandbox", None, "run SQL as the superuser of the temporary server", True),
+    _Option(
+        "since",
+        "REF",
+        "scan only what has changed since this Git reference, and report only the new races",
+    ),
+    _Option("on", "DATABASE", "the database on which the races run, such as postgres:18", True),
+    _Option(
+        "ignore",
+        "TABLE[.COLUMN]",
+        "leave this table or column out when results are compared, such as a log (repeatable)",
+        True,
+    ),
+    _Option(
+        "exclude",
+        "PATTERN",
+        "exclude the routes that match from the scan, such as '/admin/*' (repeatable)",
+    ),
+    _Option(
+        "only", "PATTERN", "scan only the routes that match, such as 'POST /orders/*' (repeatable)"
+    ),
+    _Option("baseline", "FILE", "the file of the findings that you have accepted"),
+    _Option(
+        "fail-on",
+        "LEVEL",
+        "which findings fail: violated (only definite bugs) or error (also those for review)",
+        True,
+    ),
+    _Option("max-time", "DURATION", "the time limit for all races together, such as 30s or 5min"),
+    _Option("jobs", "N", "the number of races that run in parallel"),
+    _Option("shard", "I/N", "divide the races into N parts, and run only part I"),
+    _Option(
+        "thorough",
+        None,
+        "race every request that writes, and more pairs of different requests",
+        True,
+    ),
+    _Option("fixes", "WHEN", "whether to try common fixes: auto, always or never"),
+    _Option("html", "FILE", "also write an HTML report that steps through each finding"),
+    _Option("format", "FORMAT", "the format of the report: human, json, junit, github or sarif"),
+    _Option("output", "FILE", "write the report in the format of --rowlock-format to this file"),
+    _Option(
+        "allow-service",
+        "ADDRESS",
+        "a service other than the database that the application may call during a race, as "
+        "HOST:PORT or a URL; plain HTTP calls to localhost are tried in different orders "
+        "(repeatable)",
+        True,
+    ),
+    _Option(
+        "trust-service",
+        "ADDRESS",
+        "a service that the application may call freely, because you trust that it does not "
+        "affect the result, as HOST:PORT or a URL; its calls are not checked (repeatable)",
+        True,
+    ),
+    _Option(
+        "no-sandbox",
+        None,
+        "run SQL on the temporary server as a superuser, so it can run programs and access files",
+        True,
+    ),
     _Option("verbose", None, "print every finding in full, and list the skipped requests"),
 )
 
