@@ -3,7 +3,7 @@
 //! A recorder observes each request together with the rows before it: [`capture()`] for a plugin of
 //! a test runner, and [`record`] for HTTP traffic. Each distinct request that writes then races
 //! against a copy of itself, and against other requests that use a table which it writes.
-//! `docs/how-to/scan.md` describes this for users.
+//! `docs/reference/scan.md` describes this for users.
 //!
 //! The submodules use these terms:
 //!

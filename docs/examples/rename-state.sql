@@ -1,0 +1,3 @@
+BEGIN;
+ALTER TABLE job RENAME COLUMN state TO status;
+COMMIT;
