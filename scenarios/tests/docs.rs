@@ -1,5 +1,7 @@
 //! Checks that every example in the file format documentation parses as written.
 
+use std::path::{Path, PathBuf};
+
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
@@ -52,25 +54,35 @@ fn every_schedule_in_the_documentation_is_valid() {
     }
 }
 
-#[test]
-fn every_scenario_of_the_corpus_is_valid() {
-    let mut directories = vec![std::path::PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
-    let mut read = 0;
-    while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).expect("the directory should be readable") {
-            let path = entry.expect("the directory should be readable").path();
-            if path.is_dir() {
-                directories.push(path);
-            } else if path.extension().is_some_and(|e| e == "toml")
-                && path.file_name().is_some_and(|name| name != "Cargo.toml")
-            {
-                let text = std::fs::read_to_string(&path).expect("the file should be readable");
-                if let Err(error) = Scenario::parse(Source::new(path.display().to_string(), text)) {
-                    panic!("{error}");
-                }
-                read += 1;
-            }
+/// Returns the scenario files in a directory and its subdirectories, apart from installed packages.
+pub(crate) fn scenario_files(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).expect("the directory should be readable") {
+        let path = entry.expect("the directory should be readable").path();
+        let name = path.file_name().unwrap_or_default();
+        if name == "node_modules" || name == "target" || name == "Cargo.toml" {
+            continue;
+        }
+        if path.is_dir() {
+            files.extend(scenario_files(&path));
+        } else if path
+            .extension()
+            .is_some_and(|extension| extension == "toml")
+        {
+            files.push(path);
         }
     }
-    assert!(read > 0);
+    files
+}
+
+#[test]
+fn every_scenario_of_the_corpus_is_valid() {
+    let files = scenario_files(Path::new(env!("CARGO_MANIFEST_DIR")));
+    assert!(!files.is_empty());
+    for path in files {
+        let text = std::fs::read_to_string(&path).expect("the file should be readable");
+        if let Err(error) = Scenario::parse(Source::new(path.display().to_string(), text)) {
+            panic!("{error}");
+        }
+    }
 }

@@ -7,6 +7,8 @@ use rowlock_scenarios::scenario::json_schema;
 use rowlock_scenarios::{Scenario, Source};
 use serde_json::{Value, json};
 
+use crate::docs::scenario_files;
+
 /// A scenario with every kind of table. The first table of each kind is the one that is tested.
 const EVERY_TABLE: &str = r#"
 title = "t"
@@ -191,4 +193,39 @@ fn the_schema_and_the_parser_agree_on_keys_types_and_ranges() {
             );
         }
     }
+}
+
+/// Adds the keys of every table in `value` to `keys`.
+fn collect_keys(value: &Value, keys: &mut BTreeSet<String>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| collect_keys(item, keys)),
+        Value::Object(table) => {
+            keys.extend(table.keys().cloned());
+            table.values().for_each(|item| collect_keys(item, keys));
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn every_key_is_used_by_a_scenario_of_the_corpus_or_of_the_examples() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let directories = ["scenarios", "docs/examples", "examples"];
+    let mut used = BTreeSet::new();
+    for file in directories
+        .iter()
+        .flat_map(|name| scenario_files(&root.join(name)))
+    {
+        let text = std::fs::read_to_string(&file).expect("the file should be readable");
+        collect_keys(&toml::from_str(&text).expect("valid TOML"), &mut used);
+    }
+    let schema = schema();
+    let definitions = schema["definitions"].as_object().expect("definitions");
+    let tables = definitions.values().chain([&schema]);
+    let keys = tables.filter_map(|table| table["properties"].as_object());
+    let unused: BTreeSet<&String> = keys
+        .flat_map(|keys| keys.keys())
+        .filter(|key| !used.contains(*key))
+        .collect();
+    assert!(unused.is_empty(), "add an example of {unused:?}");
 }
