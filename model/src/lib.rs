@@ -53,6 +53,7 @@ pub mod invariants;
 pub mod live;
 pub mod mysql_script;
 pub mod note;
+pub mod number;
 pub mod observed;
 pub mod outcome;
 pub mod plan;

@@ -10,6 +10,7 @@ use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::live::LiveCounts;
 use crate::note::Note;
+use crate::number::with_separators;
 use crate::plan::PlanCoverage;
 use crate::property::Property;
 use crate::schedule::Schedule;
@@ -229,14 +230,7 @@ impl fmt::Display for Interleavings {
         match self {
             Interleavings::Exactly(1) => f.write_str("1 interleaving"),
             Interleavings::Exactly(n) if *n < 1_000_000_000 => {
-                let digits = n.to_string();
-                for (at, digit) in digits.chars().enumerate() {
-                    if at > 0 && (digits.len() - at).is_multiple_of(3) {
-                        f.write_str(",")?;
-                    }
-                    write!(f, "{digit}")?;
-                }
-                f.write_str(" interleavings")
+                write!(f, "{} interleavings", with_separators(*n as u64))
             }
             Interleavings::Exactly(n) => write!(f, "{:.1e} interleavings", *n as f64),
             Interleavings::Beyond => f.write_str("more than 3.4e38 interleavings"),

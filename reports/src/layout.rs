@@ -3,6 +3,7 @@
 //! The functions that truncate or wrap text mask its secrets first, because a secret could not be
 //! recognized after it has been cut.
 
+pub use rowlock_model::number::with_separators;
 use rowlock_model::redact::mask;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -99,19 +100,6 @@ pub fn padding(text: &str, columns: usize) -> String {
     " ".repeat(columns.saturating_sub(width(text)))
 }
 
-/// Formats a number with thousands separators, such as `1,234,567`.
-pub fn with_separators(n: u64) -> String {
-    let digits = n.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (i, c) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(c);
-    }
-    out
-}
-
 /// Formats a count with a pluralized noun, such as `1 state` or `2 states`.
 pub fn pluralize(n: u64, noun: &str) -> String {
     format!(
@@ -154,8 +142,6 @@ mod tests {
 
     #[test]
     fn numbers_and_durations() {
-        assert_eq!(with_separators(999), "999");
-        assert_eq!(with_separators(1_234_567), "1,234,567");
         assert_eq!(pluralize(1, "state"), "1 state");
         assert_eq!(duration(30_000_000), "30s");
         assert_eq!(duration(1_500_000), "1.5s");

@@ -1,5 +1,7 @@
 //! Estimates how much of the state space the executions of a random search have visited.
 
+use rowlock_model::number::with_separators;
+
 /// Visit counts of states, from which the coverage of the random executions is estimated.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Coverage {
@@ -65,14 +67,6 @@ impl std::fmt::Display for Coverage {
     }
 }
 
-/// Formats a number with thousands separators, such as `1,234,567`.
-fn with_separators(n: u64) -> String {
-    match n / 1_000 {
-        0 => n.to_string(),
-        thousands => format!("{},{:03}", with_separators(thousands), n % 1_000),
-    }
-}
-
 /// Formats a positive probability as a percentage with at least two significant digits, such as
 /// `93%` or `0.0042%`.
 fn percentage(probability: f64) -> String {
@@ -86,11 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_readable_at_every_size() {
-        assert_eq!(
-            [0, 999, 2_056, 1_000_007].map(with_separators),
-            ["0", "999", "2,056", "1,000,007"]
-        );
+    fn probabilities_are_readable_at_every_size() {
         assert_eq!(
             [1.0, 0.931, 0.052, 0.000_042].map(percentage),
             ["100%", "93%", "5.2%", "0.0042%"]
