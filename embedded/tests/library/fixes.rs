@@ -281,6 +281,27 @@ fn a_count_gets_a_lock_on_the_parent_and_no_index() {
     );
 }
 
+/// Returns the steps of a transaction that runs `query`, and only then locks team 1 and joins it.
+/// On InnoDB, the lock comes too late, because `query` has already taken the snapshot.
+fn join_after(query: &str) -> String {
+    format!(
+        "{{ sql = 'BEGIN' }}, {{ name = 'find', sql = '{query}' }},
+        {{ sql = 'SELECT size FROM team WHERE id = 1 FOR UPDATE' }}, {}, {{ sql = 'COMMIT' }}",
+        JOIN.replace("LIMIT", "1")
+    )
+}
+
+#[test]
+fn a_range_lock_is_only_a_remedy_although_the_search_finds_no_deadlock() {
+    let steps = join_after("SELECT size FROM team WHERE id = 2");
+    assert_eq!(
+        advice("mysql", NO_RACE, &steps),
+        "remedy: add FOR UPDATE to step `count` of `w`, and retry after error 1213 (deadlock) \
+         [This locks a range of the index, which also covers neighboring values (a gap lock). \
+         Transactions on other values can therefore deadlock, and must be retried.]"
+    );
+}
+
 #[test]
 fn a_parent_is_not_locked_after_a_committed_change_to_its_rows() {
     let delete = "{ sql = 'DELETE FROM member WHERE team_id = 2' }";

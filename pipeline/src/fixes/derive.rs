@@ -312,7 +312,13 @@ impl<'a> Deriver<'a> {
             || span.check.process.isolation >= Isolation::RepeatableRead;
         let applies =
             self.case.database != Dialect::Postgres && is_enough && !span.has_stale_rows();
-        applies.then(|| self.lock_check(span))?
+        let (change, edit) = applies.then(|| self.lock_check(span))??;
+        let mut levels = self.case.processes.iter().map(|process| process.isolation);
+        let locks_gaps = levels.any(|level| level >= Isolation::RepeatableRead);
+        match change {
+            Change::Lock { clause } if locks_gaps => Some((Change::RangeLock { clause }, edit)),
+            change => Some((change, edit)),
+        }
     }
 
     /// Makes the read take an exclusive lock with `FOR UPDATE` if the later statement writes the

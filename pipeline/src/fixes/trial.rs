@@ -20,6 +20,9 @@ use rowlock_scenarios::source::Text;
 use super::edit::Candidate;
 use crate::backend::{ErrorRules, Trial, Trials, is_transient};
 
+/// The code of the error with which MySQL and MariaDB abort a transaction to end a deadlock.
+const INNODB_DEADLOCK: &str = "1213";
+
 #[derive(Debug)]
 struct Rules {
     candidate: Option<Candidate>,
@@ -276,6 +279,11 @@ impl<'t> Trier<'t> {
         // that follow a timeout or that the counterexample has too.
         if let Some(code) = candidate.change.lock_error() {
             errors.insert(code.into(), ErrorClass::Contention);
+        }
+        // A range lock also covers neighboring values, so transactions on different values can
+        // deadlock. The search cannot show that if all its processes work on the same value.
+        if matches!(candidate.change, Change::RangeLock { .. }) {
+            errors.insert(INNODB_DEADLOCK.into(), ErrorClass::Deadlock);
         }
         let new_errors = errors
             .iter()

@@ -108,6 +108,13 @@ pub enum Change {
         /// The locking clause, such as `FOR UPDATE`.
         clause: String,
     },
+    /// On MySQL or MariaDB, a query locks the range of an index that it searches, including the gaps
+    /// between the rows. A gap also covers other values than the one that the query looks for, so
+    /// transactions that work on different values can deadlock when they insert.
+    RangeLock {
+        /// The locking clause, such as `FOR UPDATE`.
+        clause: String,
+    },
     /// A transaction takes SQLite's write lock when it begins.
     BeginImmediate {
         /// A statement to run on every new connection so that it waits for the write lock instead

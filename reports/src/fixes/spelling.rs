@@ -214,10 +214,14 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
     };
     let mut text = match &fix.change {
         // Django, for one, silently drops the lock from `count()` and `aggregate()`.
-        Change::Lock { .. } | Change::Order { .. } if !are_row_queries => {
+        Change::Lock { .. } | Change::RangeLock { .. } | Change::Order { .. }
+            if !are_row_queries =>
+        {
             is_in_full.then(|| "send the changed statement as raw SQL".to_owned())?
         }
-        Change::Lock { clause } => lock(clause != "FOR UPDATE").to_owned(),
+        Change::Lock { clause } | Change::RangeLock { clause } => {
+            lock(clause != "FOR UPDATE").to_owned()
+        }
         Change::ParentLock { table, key } if is_in_full => {
             let query = spelling.parent.replace("TABLE", table);
             let mut text = format!("first run {}", query.replace("COLUMN", key));

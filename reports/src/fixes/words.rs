@@ -13,6 +13,9 @@ use crate::shorten::{one_line, shorten};
 /// The width to which SQL is shortened when a sentence quotes it to identify a statement.
 pub(super) const STATEMENT_WIDTH: usize = 60;
 
+const RANGE_LOCK_WARNING: &str = "This locks a range of the index, which also covers neighboring \
+    values (a gap lock). Transactions on other values can therefore deadlock, and must be retried.";
+
 impl Sender {
     pub(super) fn name(&self) -> String {
         let noun = match self.verb {
@@ -36,6 +39,7 @@ impl Change {
     pub(super) fn summary(&self) -> String {
         match self {
             Change::Lock { .. } => "lock the rows that are checked".to_owned(),
+            Change::RangeLock { .. } => "lock the range that is checked".to_owned(),
             Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
             Change::Order { .. } => "lock the rows in one order".to_owned(),
@@ -64,7 +68,9 @@ impl Fix {
         let names = Vec::from_iter(self.statements.iter().map(|s| s.sender.name()));
         let place = names.join(" and ");
         let mut text = match &self.change {
-            Change::Lock { clause } => format!("add {clause} to {place}"),
+            Change::Lock { clause } | Change::RangeLock { clause } => {
+                format!("add {clause} to {place}")
+            }
             Change::BeginImmediate { .. } if self.adds_transaction() => {
                 format!("send BEGIN IMMEDIATE before {place}")
             }
@@ -133,6 +139,7 @@ impl Fix {
                 .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
                 .map(|sql| one_line(sql))
                 .collect(),
+            Change::RangeLock { .. } => vec![RANGE_LOCK_WARNING.to_owned()],
             Change::TableLocks { .. } => migration::sql(self),
             _ => Vec::new(),
         };
