@@ -303,6 +303,19 @@ fn a_range_lock_is_only_a_remedy_although_the_search_finds_no_deadlock() {
 }
 
 #[test]
+fn the_query_that_takes_the_snapshot_is_locked_if_it_fetches_the_parent_by_a_unique_column() {
+    let fix = "fix: add FOR UPDATE to step `find` of `w`";
+    let by_key = join_after("SELECT size FROM team WHERE id = 1");
+    assert_eq!(advice("mysql", NO_RACE, &by_key), fix);
+    let by_size = join_after("SELECT id FROM team WHERE size = 5");
+    let found = |more: &str| words(&fixes_with("mysql", more, NO_RACE, &by_size));
+    let update = "UPDATE team SET size = 5 WHERE id = 1";
+    let unique = format!("{update}; CREATE UNIQUE INDEX one ON team (size)");
+    assert_eq!(found(&unique), fix);
+    assert!(found(update).starts_with("remedy: add FOR UPDATE to step `count`"));
+}
+
+#[test]
 fn a_parent_is_not_locked_after_a_committed_change_to_its_rows() {
     let delete = "{ sql = 'DELETE FROM member WHERE team_id = 2' }";
     let steps = format!("{delete}, {}", JOIN.replace("LIMIT", "1"));

@@ -22,7 +22,7 @@ use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
-use super::statement::{is_row_query, locks_rows_of, missing_lock, quote, with_order};
+use super::statement::{is_row_query, literal, locks_rows_of, missing_lock, quote, with_order};
 
 /// A read (`check`), and the later statement of the same process that relies on its result (`act`).
 /// A fix must protect the interval between them.
@@ -46,6 +46,14 @@ impl Span<'_> {
     fn has_stale_rows(self) -> bool {
         !self.is_phantom() && self.check.has_rows() && is_row_query(&self.check.statement)
     }
+}
+
+/// Returns the value that the condition of `sent` requires for `column` of `table`, as text without
+/// quotes. For example, it is `7` for `WHERE team_id = ?` with the argument 7.
+fn required_value(sent: &Sent<'_>, table: &Table, column: &str) -> Option<String> {
+    let value = Lookup::of(&sent.statement, &table.name)?.value_of(column)?;
+    let text = literal(&sent.statement, value, sent.args);
+    Some(text.trim_matches('\'').to_owned())
 }
 
 /// A function that derives one kind of fix for a read and the write that relies on it. It returns
@@ -99,6 +107,7 @@ impl<'a> Deriver<'a> {
             all.extend(lock(Self::lock_reread));
             all.push(index);
             all.extend(lock(Self::lock_parent));
+            all.extend(lock(Self::lock_first_query));
             all.extend(lock(Self::lock_range));
         }
         let levels = levels
@@ -413,6 +422,53 @@ impl<'a> Deriver<'a> {
             key: key.to_string(),
         };
         Some((change, self.edit_until_act(span, action)?))
+    }
+
+    /// Adds `FOR UPDATE` to the first plain query of the read's transaction on MySQL and MariaDB,
+    /// if that query fetches the [parent row](Self::parent).
+    ///
+    /// At REPEATABLE READ, the first plain query takes the snapshot that all later ones use (MySQL
+    /// manual, "Consistent Nonlocking Reads"). A lock on the parent after that query comes too
+    /// late, because the read still misses what the previous holder of the lock has committed.
+    fn lock_first_query(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let check = span.check;
+        if self.case.database == Dialect::Postgres || self.changes_rows_before(span) {
+            return None;
+        }
+        let (parent, key, column) = self.parent(span)?;
+        let transaction = self.history.transaction_at(check.session, check.event);
+        let first = transaction.into_iter().find(|sent| {
+            let statement = &sent.statement;
+            statement.verb() == Verb::Select
+                && statement.table_position().is_some()
+                && statement.locking_clause().is_none()
+        })?;
+        let wanted = required_value(check, span.table, &column)?;
+        let is_parent = first.event < check.event && self.fetches_row(first, parent, key, &wanted);
+        let earlier = Span {
+            check: first,
+            table: parent,
+            ..span
+        };
+        is_parent.then(|| self.lock_check(earlier))?
+    }
+
+    /// Returns whether `query` has looked up a row of `table` by a unique column, and has found the
+    /// row whose column `key` has the value `wanted`. A lookup by other columns does not count,
+    /// because it would lock a range on InnoDB.
+    fn fetches_row(&self, query: &Sent<'_>, table: &Table, key: &str, wanted: &str) -> bool {
+        let Some(Outcome::Done(result)) = query.outcome else {
+            return false;
+        };
+        let is_unique = Lookup::of(&query.statement, &table.name).is_some_and(|lookup| {
+            let mut unique = self.keys.unique(table);
+            lookup.is_exact && unique.any(|column| lookup.value_of(column).is_some())
+        });
+        let key = fold(key);
+        let position = result.columns.iter().position(|c| fold(&c.name) == key);
+        let returned = position.and_then(|at| result.rows.first()?.get(at));
+        let found = required_value(query, table, &key).or(returned.map(ToString::to_string));
+        is_unique && query.has_rows() && found.as_deref() == Some(wanted)
     }
 
     fn immediate(&self) -> Change {
