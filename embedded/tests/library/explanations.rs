@@ -689,6 +689,26 @@ fn report(property: &str, steps: &str) -> CaseReport {
 }
 
 #[test]
+fn the_short_report_shows_the_snapshot_that_hid_a_committed_row() {
+    let steps = "{ sql = 'BEGIN' }, { sql = 'SELECT n FROM decoy' },
+        { sql = 'SELECT id FROM seat WHERE id = 1 FOR UPDATE' },
+        { name = 'r', sql = 'SELECT who FROM booking' },
+        { when = 'r.rows == 0', sql = 'INSERT INTO booking VALUES (NULL)' }, { sql = 'COMMIT' }";
+    // A short run would be listed in full.
+    let padding = String::from_iter((1..=5).map(|n| format!("{{ sql = 'SELECT {n}' }},")));
+    let scenario = scenario("mysql", ONE_BOOKING, &(padding + steps));
+    let options = CheckOptions {
+        fixes: TryFixes::Never,
+        real_server: RealServer::Never,
+        ..CheckOptions::default()
+    };
+    let shown = render(&check(&scenario, &scenario.cases[0], &options), false);
+    for part in ["committed in step", "SELECT n FROM decoy", "COMMIT → ok"] {
+        assert_eq!(shown.matches(part).count(), 1, "{part}: {shown}");
+    }
+}
+
+#[test]
 fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
     let long = r#"{ name = 'r', sql = '''SELECT "wallet"."id", "wallet"."owner", "wallet"."balance"
             FROM "wallet" WHERE "wallet"."id" = 1 LIMIT 21''' },

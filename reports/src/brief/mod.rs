@@ -28,7 +28,7 @@ use rowlock_model::verdict::Violation;
 
 use crate::blame::{BlameView, distinct_place, is_script_step, short_answers};
 use crate::excerpt::Excerpt;
-use crate::explain::{Explanation, is_of_workers, is_same_version, process};
+use crate::explain::{Explanation, OldSnapshot, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
 use crate::shorten::{
@@ -215,8 +215,8 @@ pub(crate) fn all_steps(violation: &Violation, options: &RenderOptions) -> Strin
 
 /// Returns the indexes of the steps that the short form lists. These are the steps on which the
 /// violation depends, and the statements that determine which rows their transactions see, such as
-/// `SET TRANSACTION`. If the cause is not fully known, the `notable` steps, which may be relevant,
-/// are added.
+/// `SET TRANSACTION` or the query that took an [old snapshot](OldSnapshot). If the cause is not
+/// fully known, the `notable` steps, which may be relevant, are added.
 fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let relevant = violation.relevant_events.iter().copied();
@@ -239,6 +239,11 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     let advances = Vec::from_iter(shown.iter().copied().filter(is_advance));
     if advances.len() > ADVANCES_MAX {
         shown.retain(|at| !is_advance(at) || advances.last() == Some(at));
+    }
+    if let Some(trace) = &violation.trace {
+        let frames = Frame::from_events(events);
+        let old = OldSnapshot::find(trace, &Vec::from_iter(&frames));
+        shown.extend(old.into_iter().flat_map(|old| [old.taken, old.commit]));
     }
     shown.extend(settings(events, &shown));
     shown

@@ -6,6 +6,7 @@
 mod locks;
 mod pooler;
 mod sentence;
+mod snapshot;
 mod table_locks;
 mod upgrade;
 
@@ -27,6 +28,7 @@ pub use locks::describe_locks;
 pub(crate) use locks::{is_routine, wait_cycle};
 pub use pooler::is_due_to_pooled_lock;
 pub use sentence::{Phrase, Piece};
+pub(crate) use snapshot::OldSnapshot;
 pub(crate) use table_locks::has_table_wait;
 
 /// Why a run violates its property. Both parts are empty if nothing could be derived.
@@ -74,6 +76,7 @@ impl Explanation {
         let facts = trace.cause.facts.iter();
         let mut sentences: Vec<Phrase> = facts.filter_map(|f| narrator.sentence(f)).collect();
         sentences.extend(narrator.faults());
+        sentences.extend(narrator.old_snapshot());
         if finding::is_for_review(finding) {
             let pattern = possible_pattern(&trace.cause);
             sentences.extend(pattern.map(|pattern| {

@@ -1,5 +1,5 @@
 use expect_test::expect;
-use rowlock_model::inspection::{LockEntry, ServerState, WaitEdge};
+use rowlock_model::inspection::{LockEntry, OpenTransaction, ServerState, WaitEdge};
 
 use super::*;
 
@@ -98,4 +98,54 @@ fn consecutive_writes_to_one_row_share_a_clause() {
         narrator.writes(&keyless).to_string(),
         "A updated a row of `job` in step 1 and B updated a row of `job` in step 2"
     );
+}
+
+#[test]
+fn an_old_snapshot_is_named_only_if_the_missed_change_was_committed_before_the_read() {
+    // A takes its snapshot in step 1, B writes in step 2, and A reads in step 4. `open` has the
+    // sessions that are in a transaction at the start and after each step.
+    let explain = |open: [&[u8]; 5], snapshot: Option<u64>| {
+        let frames = ["A", "B", "B", "A"].map(|actor| Frame {
+            actor: actor.to_owned(),
+            kind: EventKind::Step,
+            step: None,
+            statement: None,
+            outcome: None,
+            stack: Vec::new(),
+        });
+        let transaction = |id: &u8| OpenTransaction {
+            session: SessionId(*id),
+            id: None,
+            snapshot,
+        };
+        let states = open.map(|sessions| ServerState {
+            transactions: sessions.iter().map(transaction).collect(),
+            ..ServerState::default()
+        });
+        let mut trace = trace(states.into());
+        trace.cause.facts.push(Fact::Missed {
+            read: 3,
+            earlier_reads: Vec::new(),
+            change: Change {
+                step: 1,
+                kind: ChangeKind::Insert,
+                table: "job".to_owned(),
+                key: Vec::new(),
+            },
+        });
+        let explanation = Explanation::new(frames.iter().collect(), Some(&trace), None);
+        explanation.sentences.get(1).map(ToString::to_string)
+    };
+    let committed: [&[u8]; 5] = [&[], &[0], &[0, 1], &[0], &[0]];
+    assert_eq!(
+        explain(committed, Some(0)).as_deref(),
+        Some(
+            "B committed in step 3, but in step 4 A still read from the snapshot that it took in \
+             step 1. A transaction takes its snapshot no later than its first plain SELECT, and a \
+             later lock does not refresh it."
+        )
+    );
+    assert_eq!(explain(committed, None), None);
+    let uncommitted: [&[u8]; 5] = [&[], &[0], &[0, 1], &[0, 1], &[0, 1]];
+    assert_eq!(explain(uncommitted, Some(0)), None);
 }
