@@ -1,5 +1,6 @@
 //! Reports for `replay` and `mirror`, which compare the expected and actual outcome of each step.
 
+use anstyle::Style;
 use rowlock_model::schedule::Event;
 use rowlock_model::{ErrorClass, Outcome};
 use rowlock_scenarios::replay::{
@@ -9,11 +10,14 @@ use serde::Serialize;
 
 use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::pluralize;
+use crate::layout::{pluralize, truncate};
 use crate::plans::{self, PlanObject};
-use crate::status::Status;
+use crate::status::{Status, continuation};
 use crate::terminal::{Case, Columns, RenderOptions};
 use crate::timeline::Timeline;
+
+/// The width to which the result of a property's query is shortened.
+const RESULT_MAX_WIDTH: usize = 200;
 
 /// The result of replaying one schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +26,9 @@ pub struct ReplayReport {
     pub case: Case,
     /// The name of the pinned schedule, or `schedule`.
     pub schedule: String,
+    /// The property that was violated in the saved run, if the schedule comes from a file that
+    /// names one.
+    pub property: Option<String>,
     /// The replay. If there were several tries, this is the last one.
     pub replay: Replay,
     /// Whether the schedule shows a finding that is only for review, and so may be harmless. A
@@ -101,6 +108,26 @@ impl ReplayReport {
         }
     }
 
+    /// Returns a clause that says which violation has occurred again, if the replay has confirmed a
+    /// saved one.
+    fn recurrence(&self) -> Option<String> {
+        let property = self.property.as_ref()?;
+        if self.is_for_review || self.summary() != Summary::Confirmed {
+            return None;
+        }
+        // The only final query of a confirmed schedule file is that of its property.
+        let evidence = match self.replay.finals.last() {
+            Some(query) => {
+                let result = crate::shorten::one_line(&query.actual);
+                format!("its query returned {}", truncate(&result, RESULT_MAX_WIDTH))
+            }
+            None => "every step had the same result as in the saved run".to_owned(),
+        };
+        Some(format!(
+            "the violation of `{property}` occurred again: {evidence}"
+        ))
+    }
+
     /// Returns the status of a replay on a server that may choose among outcomes and plans.
     pub fn status(&self) -> Status {
         match self.summary() {
@@ -151,15 +178,22 @@ impl ReplayReport {
     }
 }
 
-/// Renders a one-line summary with the case, the target and the result.
+/// Renders a summary with the case, the target, the result, and the violation that has recurred.
 pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) -> String {
     let steps = pluralize(report.replay.steps.len() as u64, "step");
     let mut cost = format!("{}, {steps}", report.replay.server);
     if report.tries > 1 {
         cost.push_str(&format!(", {} tries", report.tries));
     }
-    let result = format!("{}: {}", report.schedule, report.result());
+    // A saved counterexample has no name besides that of its file.
+    let result = match report.property {
+        Some(_) => report.result(),
+        None => format!("{}: {}", report.schedule, report.result()),
+    };
     let mut line = columns.line(report.status(), &report.case, &result, &cost, options);
+    if let Some(text) = report.recurrence() {
+        line.push_str(&continuation(&text, Style::new(), options));
+    }
     line.push_str(&plans::continuation(&plans::describe(&report.replay.plans)));
     if report.summary() == Summary::PlanNotForced {
         let note = "note: the plan could not be forced, so the server was free to choose another";
@@ -425,6 +459,7 @@ mod tests {
                 seed: None,
             },
             schedule: "as reported".into(),
+            property: None,
             replay: Replay {
                 server: "PostgreSQL 15.18".into(),
                 steps: vec![step(StepVerdict::Same), step(verdict)],
@@ -464,6 +499,29 @@ mod tests {
         let rows = text.lines().filter(|line| line.contains("take"));
         let starts = Vec::from_iter(rows.filter_map(|line| line.split_whitespace().next()));
         assert_eq!(starts, ["1", "take", "2"], "{text}");
+    }
+
+    #[test]
+    fn only_a_confirmed_violation_is_said_to_have_occurred_again() {
+        let saved = |conclusion| ReplayReport {
+            property: Some("once".into()),
+            ..replayed(conclusion, StepVerdict::Same)
+        };
+        let mut report = saved(Conclusion::Confirmed);
+        let text = line(&report, Columns::fitting([&report.case]), &render_options());
+        let clause = "the violation of `once` occurred again: its query returned 1 row (1)";
+        assert!(text.ends_with(clause), "{text}");
+        assert!(!text.contains(&report.schedule), "{text}");
+        report.replay.finals.clear();
+        assert!(
+            report
+                .recurrence()
+                .unwrap()
+                .ends_with("as in the saved run")
+        );
+        report.is_for_review = true;
+        assert_eq!(report.recurrence(), None);
+        assert_eq!(saved(Conclusion::Refuted).recurrence(), None);
     }
 
     #[test]

@@ -168,6 +168,7 @@ fn replay_violation(
         is_for_review: false,
         case: selected.named.clone(),
         schedule: "schedule".to_owned(),
+        property: None,
         replay,
         tries,
     };

@@ -129,6 +129,12 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
             ),
             case: item.case.clone(),
             schedule: item.name.clone(),
+            property: match item.script {
+                ReplaySource::File(file) if !file.property.is_empty() => {
+                    Some(file.property.to_string())
+                }
+                _ => None,
+            },
             replay: run,
             tries,
         };

@@ -326,6 +326,7 @@ impl<'a> Checker<'a> {
                 let replayed = ReplayReport {
                     case: item.case.clone(),
                     schedule: item.name.clone(),
+                    property: None,
                     replay,
                     is_for_review: false,
                     tries: 1,
