@@ -194,7 +194,9 @@ fn expression_and_binding_errors_are_located_within_strings() {
         (
             "'look.rows > 0'",
             "'look.rows > 0 ; 1'",
-            "x.toml:22:23: unexpected character `;` in expression",
+            "x.toml:22:23: unexpected character `;` in expression\n    help: an expression such as \
+             `when` is not SQL; write `step.column` for a value that an earlier step returned, as \
+             in `count.n < find.max_uses`",
         ),
         (
             "'look.rows > 0'",

@@ -80,6 +80,10 @@ const MAX_DEPTH: usize = 64;
 /// The maximum number of tokens, which bounds the height of the tree of a chain of operators.
 const MAX_TOKENS: usize = 1_000;
 
+/// The help for a character that no expression can contain, such as the `@` of a MySQL variable.
+const NOT_SQL: &str = "an expression such as `when` is not SQL; write `step.column` for a value \
+    that an earlier step returned, as in `count.n < find.max_uses`";
+
 fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
     let source = &*text.text;
     let mut tokens = Vec::new();
@@ -118,7 +122,8 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
             return Err(Problem::new(
                 text.locate(at..at + c.len_utf8()),
                 format!("unexpected character `{c}` in expression"),
-            ));
+            )
+            .help(NOT_SQL));
         };
         tokens.push((token, start..at));
     }
