@@ -296,7 +296,8 @@ pub(crate) struct Findings {
 /// Options that select the cases of a scenario.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CaseFilter {
-    /// Use only this isolation level, such as 'read committed' (repeatable)
+    /// Use only this isolation level, such as 'read committed'. For a scenario file, this only
+    /// selects among the file's levels; add others there with `isolation = [...]` (repeatable)
     #[arg(long, value_name = "LEVEL", help_heading = "Selection")]
     pub(crate) isolation: Vec<String>,
     /// Use only this variant of the scenario. A variant is a modified copy that the file defines,

@@ -1,6 +1,7 @@
 //! Hints that depend on whether a scenario comes from a file, the flags of `rowlock run` or a Rust test.
 
 use super::Case;
+use crate::input::CaseFilter;
 use crate::report::Diagnostic;
 use crate::{Note, Setting};
 
@@ -86,8 +87,13 @@ pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) 
 }
 
 /// Returns the error for options that select no case.
-pub(crate) fn no_case(origin: Origin) -> String {
+pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
     let advice = match origin {
+        Origin::Files if !filter.isolations.is_empty() => {
+            "run `rowlock list` to see the available cases. `--isolation` only selects among the \
+             levels of a file; to check another level, add it to the file, as in \
+             `isolation = [\"read committed\", \"repeatable read\"]`"
+        }
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine => "a program has no variants",
         Origin::RustTest => {
@@ -96,4 +102,21 @@ pub(crate) fn no_case(origin: Origin) -> String {
         }
     };
     format!("no case matches the given filters; {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Isolation;
+
+    #[test]
+    fn the_key_isolation_is_suggested_only_if_a_level_was_selected() {
+        let filter = CaseFilter {
+            isolations: vec![Isolation::ReadCommitted],
+            ..CaseFilter::default()
+        };
+        assert!(no_case(Origin::Files, &filter).contains("`isolation = ["));
+        assert!(!no_case(Origin::Files, &CaseFilter::default()).contains("isolation"));
+        assert!(!no_case(Origin::CommandLine, &filter).contains("isolation"));
+    }
 }

@@ -96,7 +96,8 @@ impl<'a> Suite<'a> {
     /// Fails if the filter selects nothing, or if an option does not apply to the selected cases.
     pub fn validate(&self) -> Result<(), Failure> {
         if self.files.is_empty() {
-            return Err(Failure::Usage(origin::no_case(self.config.origin)));
+            let message = origin::no_case(self.config.origin, &self.config.filter);
+            return Err(Failure::Usage(message));
         }
         validate(&self.cases(), self.config)
     }
