@@ -59,6 +59,11 @@ pub(super) struct NotedTest {
     pub(super) writers: Vec<Note>,
     /// The tables that any of its requests reads or writes.
     pub(super) tables: BTreeSet<String>,
+    /// The [signatures](Analysis::signature) of the test's requests that are likely to be raced
+    /// against each other, in order. These are the requests that write or get an error status,
+    /// apart from `GET`, `HEAD` and `OPTIONS` requests and direct calls. The list is empty if the
+    /// test has fewer than two.
+    pub(super) pairable: Vec<u64>,
     position: usize,
 }
 
@@ -93,6 +98,7 @@ impl Notes {
             has_passed: test.has_passed,
             writers: Vec::new(),
             tables: BTreeSet::new(),
+            pairable: Vec::new(),
             position: test.position,
         };
         self.counts.tests += usize::from(!test.requests.is_empty());
@@ -121,6 +127,9 @@ impl Notes {
             {
                 self.failed_routes.insert(request.endpoint());
             }
+            if (writes || has_failed) && !request.is_page() && !request.is_call() {
+                noted.pairable.push(analysis.signature);
+            }
             if writes {
                 noted.writers.push(Note {
                     endpoint: request.endpoint(),
@@ -131,6 +140,9 @@ impl Notes {
                     obstacle: request.obstacle().cloned(),
                 });
             }
+        }
+        if noted.pairable.len() < 2 {
+            noted.pairable.clear();
         }
         // Parallel workers deliver their tests in any order.
         let at = self

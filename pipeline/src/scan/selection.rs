@@ -106,8 +106,9 @@ impl<'a> Selection<'a> {
     }
 
     /// Returns the [first test of each group](Self::first_tests) of similar requests, followed by
-    /// one test for each other combination of settings and tables with which a selected request
-    /// runs. Often only one test turns on a limit, such as a quota.
+    /// one test for each other combination of settings, tables and accompanying requests with which
+    /// a selected request runs. Often only one test turns on a limit, such as a quota, and only one
+    /// has a second user who is rejected because the first has taken the last seat.
     pub(super) fn varied_tests(&self) -> Vec<usize> {
         let mut seen = BTreeSet::new();
         let first = self.representatives();
@@ -117,6 +118,7 @@ impl<'a> Selection<'a> {
                 self.ranks[id],
                 &note.environment,
                 &note.analysis.usage.touched,
+                &self.notes.tests[id.0].pairable,
             ))
         }))
     }
@@ -262,7 +264,35 @@ fn align(noted: &[String], sent: &[String]) -> Vec<Option<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::plan::tests::{BUY, test};
     use super::*;
+
+    #[test]
+    fn a_test_with_a_similar_request_runs_again_if_it_adds_a_pair() {
+        let is_mine = "SELECT * FROM seat";
+        let is_full = "SELECT * FROM seat; SELECT * FROM note";
+        let second_requests = [
+            None,
+            None,
+            Some(("GET", is_mine, 404)),
+            Some(("POST", is_mine, 200)),
+            Some(("POST", is_mine, 409)),
+            Some(("POST", is_mine, 409)),
+            Some(("POST", is_full, 409)),
+            Some(("POST", BUY, 200)),
+        ];
+        let known = Vocabulary::of_tables(&[], &[]);
+        let mut notes = Notes::default();
+        for second in second_requests {
+            let mut recorded = test(&[("POST", "/buy", BUY)]);
+            if let Some((method, sql, status)) = second {
+                recorded = test(&[("POST", "/buy", BUY), (method, "/buy", sql)]);
+                recorded.requests[1].status = status;
+            }
+            notes.add(&recorded, &known, &ScanOptions::default());
+        }
+        assert_eq!(Selection::all(&notes).varied_tests(), [0, 4, 6, 7]);
+    }
 
     #[test]
     fn a_request_finds_its_note_although_others_are_added_or_renamed() {
