@@ -821,6 +821,20 @@ fn a_pass_names_the_routes_that_never_succeeded() {
 }
 
 #[test]
+fn a_pass_counts_the_pairs_of_routes_that_were_not_raced() {
+    for (alike, start) in [(0, "Not raced:"), (3, "races those too), and")] {
+        let scan = ScanReport {
+            alike,
+            unraced_pairs: 2,
+            ..scan_of(vec![race(&["POST /a"], Vec::new())])
+        };
+        let json = formats::json(&Findings::new(&scan, &policy(Vec::new())), 0);
+        let expected = format!("{start} 2 pairs of routes that share data");
+        assert!(json.contains(&expected), "{json}");
+    }
+}
+
+#[test]
 fn the_worst_finding_that_fails_decides_the_status() {
     for (kind, fail_on, expected) in [
         (FindingKind::Lost, FailOn::Violated, Status::Fail),

@@ -227,6 +227,7 @@ impl<'a> Planner<'a> {
             distinct_calls,
             is_shard: self.options.shard.is_some(),
             races,
+            unraced_pairs: self.pairs.count_unraced(unraced),
             notes: self.pairs.notes(unraced),
             ..ScanReport::default()
         }
@@ -521,6 +522,7 @@ pub(super) mod tests {
         assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
         let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];
         assert_eq!(plan(&after_a_change), ["POST /notes [0]", "POST /c [0]"]);
+        assert_eq!(planner.report(&[]).unraced_pairs, 2);
         let note = planner.report(&[]).notes.concat();
         assert!(
             note.contains("2 pairs") && note.contains("`POST /a` with `POST /c`"),
@@ -662,6 +664,7 @@ pub(super) mod tests {
         };
         let mut unraced = vec![(earlier_start.race.clone(), "it got status 404".to_owned())];
         assert_eq!(planner.report(&unraced).notes, [""; 0]);
+        assert_eq!(planner.report(&unraced).unraced_pairs, 0);
         // The same pair in a later test is not planned again, so it cannot replace the skipped
         // races.
         assert!(planner.plan(test(&requests)).is_empty());
@@ -669,6 +672,7 @@ pub(super) mod tests {
         let expected = "Not raced: 1 pair of routes that could not be sent together, such as \
                         `POST /a` with `POST /b`: it got status 404";
         assert_eq!(planner.report(&unraced).notes, [expected]);
+        assert_eq!(planner.report(&unraced).unraced_pairs, 1);
     }
 
     #[test]

@@ -75,6 +75,10 @@ pub struct ScanReport {
     /// The number of writing requests and calls that were not raced against a copy of themselves,
     /// because an earlier one has the same route and similar statements.
     pub alike: usize,
+    /// The number of pairs of routes that share data but were not raced against each other, for
+    /// example because their tests start from different rows. They have no entry in `races`, and
+    /// `notes` says why.
+    pub unraced_pairs: usize,
     /// The routes, such as `POST /orders`, for which every request got an error status or no
     /// response. `GET`, `HEAD` and `OPTIONS` requests and excluded routes are not listed.
     pub failed_routes: Vec<String>,

@@ -501,19 +501,27 @@ fn bound(findings: &Findings<'_>) -> String {
             pluralize(races.len() as u64, "race")
         ),
     };
-    let alike = match findings.scan.alike {
-        0 => String::new(),
-        count => format!(
-            " Not raced: {} {} similar to others (--{}thorough races those too).",
+    let mut unraced = Vec::new();
+    if let count @ 1.. = findings.scan.alike {
+        unraced.push(format!(
+            "{} {} similar to others (--{}thorough races those too)",
             number(count),
             noun(findings.scan, count == 1),
             findings.scan.option_prefix
-        ),
+        ));
+    }
+    if let count @ 1.. = findings.scan.unraced_pairs {
+        let pairs = pluralize(count as u64, "pair");
+        unraced.push(format!("{pairs} of routes that share data (see above)"));
+    }
+    let unraced = match unraced.join(", and ") {
+        list if list.is_empty() => list,
+        list => format!(" Not raced: {list}."),
     };
     let racers = noun(findings.scan, false);
     format!(
         "{requests}{servers}with two {racers} at a time, one of which is interrupted once.\
-         {failed}{gaps}{alike}"
+         {failed}{gaps}{unraced}"
     )
 }
 

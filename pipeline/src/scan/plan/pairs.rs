@@ -429,6 +429,13 @@ impl Pairs {
         })
     }
 
+    /// Returns the number of pairs of routes that share data but have not been raced, for either of
+    /// the reasons that [`notes`](Self::notes) reports as "Not raced".
+    pub(super) fn count_unraced(&self, unraced: &[(Race, String)]) -> usize {
+        let remarks = [self.apart(), self.failed(unraced)].into_iter().flatten();
+        remarks.map(|(count, _)| count).sum()
+    }
+
     /// Returns the report's remarks on pairs of different requests that have not been raced.
     /// `unraced` has the pairs that were tried speculatively and had to be skipped, each with its
     /// reason.
@@ -441,13 +448,15 @@ impl Pairs {
                 pluralize(self.dropped, "request")
             )
         });
-        let notes = [self.apart(), dropped, self.failed(unraced)];
-        notes.into_iter().flatten().collect()
+        let apart = self.apart().map(|(_, remark)| remark);
+        let failed = self.failed(unraced).map(|(_, remark)| remark);
+        [apart, dropped, failed].into_iter().flatten().collect()
     }
 
-    /// Returns a remark on the pairs of routes in which each may write rows that the other uses,
-    /// but for which no race was planned, usually because their tests start from different rows.
-    fn apart(&self) -> Option<String> {
+    /// Counts the pairs of routes in which each may write rows that the other uses, but for which
+    /// no race was planned, usually because their tests start from different rows. Returns their
+    /// number and a remark on them, if there are any.
+    fn apart(&self) -> Option<(usize, String)> {
         let all = || self.actions.iter();
         let pairs = all().flat_map(|first| all().map(move |second| (first, second)));
         let mut pairs = pairs.filter(|((a, ours), (b, theirs))| {
@@ -458,17 +467,20 @@ impl Pairs {
                 && !self.planned.contains_key(&routes())
         });
         let ((a, _), (b, _)) = pairs.next()?;
-        Some(format!(
+        let count = pairs.count() + 1;
+        let remark = format!(
             "Not raced: {} of routes that share data, such as `{a}` with `{b}`, because their tests \
              start from different rows or settings, or too many other requests lie between them. \
              To race a pair, send both requests in one test.",
-            pluralize(pairs.count() as u64 + 1, "pair")
-        ))
+            pluralize(count as u64, "pair")
+        );
+        Some((count, remark))
     }
 
-    /// Returns a remark on the pairs of routes for which every planned race had to be skipped.
-    /// `unraced` has those races, each with its reason.
-    fn failed(&self, unraced: &[(Race, String)]) -> Option<String> {
+    /// Counts the pairs of routes for which every planned race had to be skipped. Returns their
+    /// number and a remark on them, if there are any. `unraced` has those races, each with its
+    /// reason.
+    fn failed(&self, unraced: &[(Race, String)]) -> Option<(usize, String)> {
         let mut reasons: BTreeMap<Routes, Vec<&String>> = BTreeMap::new();
         for (race, reason) in unraced.iter().filter(|(race, _)| race.routes.len() > 1) {
             let routes = race.routes.iter().cloned().collect();
@@ -482,11 +494,13 @@ impl Pairs {
         // The order of the reasons depends on the speed of the threads, so the smallest is taken to
         // keep the report deterministic.
         let reason = reasons.iter().min()?;
-        Some(format!(
+        let count = pairs.count() + 1;
+        let remark = format!(
             "Not raced: {} of routes that could not be sent together, such as `{}` with `{}`: {reason}",
-            pluralize(pairs.count() as u64 + 1, "pair"),
+            pluralize(count as u64, "pair"),
             routes.first()?,
             routes.last()?
-        ))
+        );
+        Some((count, remark))
     }
 }
