@@ -854,6 +854,31 @@ fn the_worst_finding_that_fails_decides_the_status() {
 }
 
 #[test]
+fn a_finding_for_review_says_so_and_names_the_option_that_lets_it_pass() {
+    for (kind, fail_on, expected) in [
+        (FindingKind::Lost, FailOn::Error, [false, false]),
+        (FindingKind::Differs, FailOn::Error, [true, true]),
+        (FindingKind::Differs, FailOn::Violated, [true, false]),
+    ] {
+        let scan = ScanReport {
+            option_prefix: "rowlock-",
+            ..scan_of(vec![race(&["POST /a"], vec![occurrence(kind, "a", None)])])
+        };
+        let policy = Policy {
+            fail_on,
+            ..Policy::default()
+        };
+        let text = render(&Findings::new(&scan, &policy), false);
+        let words = Vec::from_iter(text.split_whitespace()).join(" ");
+        let parts = [
+            "= for review:",
+            "exit code 6, unless you pass --rowlock-fail-on violated",
+        ];
+        assert_eq!(parts.map(|part| words.contains(part)), expected, "{text}");
+    }
+}
+
+#[test]
 fn a_check_goes_on_after_a_violation_that_the_baseline_accepts() {
     let directory = directory();
     fs::write(directory.path().join("bank.toml"), LOST_UPDATE).unwrap();

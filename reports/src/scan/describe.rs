@@ -10,6 +10,7 @@ use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::paragraph;
 use crate::excerpt::Excerpt;
+use crate::finding::is_for_review;
 use crate::layout::pluralize;
 use crate::status::Status;
 use crate::style::paint;
@@ -104,7 +105,12 @@ pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
 
 /// Renders a finding for the default report. An error is shown with its source lines. The note that
 /// collects the races in libraries gets one line for each race. Each line ends with a newline.
-pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
+/// `option_prefix` precedes the names of options, as `rowlock-` does under a test runner.
+pub(super) fn short_form(
+    finding: &Finding<'_>,
+    option_prefix: &str,
+    options: &RenderOptions,
+) -> String {
     if finding.level() == Level::Note {
         let races = library_races(finding).map(|line| format!("  {line}\n"));
         return note_heading(finding, options) + &String::from_iter(races);
@@ -113,6 +119,7 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     let mut notes = vec![short_answers(finding)];
     notes.extend(basis(finding));
     notes.extend(others(finding, options.verbose));
+    notes.extend(review(finding, option_prefix));
     notes.extend(short_fix(finding));
     notes.extend(further_races(finding));
     let doubt = finding
@@ -129,6 +136,23 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
         notes,
     };
     excerpt.render(options)
+}
+
+/// If an error has the verdict `review`, says what that means for its fix and for the exit code.
+/// The title cannot show this, since it begins with `error` for both verdicts.
+fn review(finding: &Finding<'_>, option_prefix: &str) -> Option<String> {
+    if !is_for_review(Some(&finding.occurrence.finding)) {
+        return None;
+    }
+    let mut text =
+        "for review: Rowlock cannot tell whether this is a bug, so it has tried no fix.".to_owned();
+    if finding.status == Status::Review {
+        text += &format!(
+            " On its own, this fails the scan with exit code 6, unless you pass \
+             --{option_prefix}fail-on violated."
+        );
+    }
+    Some(text)
 }
 
 /// An error can combine several races, of which only one is shown in detail. Returns a sentence

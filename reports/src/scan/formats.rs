@@ -29,12 +29,12 @@ fn rule_name(finding: &Finding<'_>) -> &'static str {
 
 /// Renders the short form of a finding, followed by the command that repeats its race. A reader in
 /// CI has no saved report, and so cannot get that command from `rowlock show`.
-fn embedded_text(finding: &Finding<'_>) -> String {
-    let text = describe::short_form(finding, &embedded());
+fn embedded_text(finding: &Finding<'_>, option_prefix: &str) -> String {
+    let text = describe::short_form(finding, option_prefix, &embedded());
     format!("{text}repeat it: {}", finding.race.race.command)
 }
 
-fn annotation(finding: &Finding<'_>) -> Annotation {
+fn annotation(finding: &Finding<'_>, option_prefix: &str) -> Annotation {
     let location = finding.location();
     Annotation {
         level: match finding.level() {
@@ -45,7 +45,7 @@ fn annotation(finding: &Finding<'_>) -> Annotation {
         file: location.map(|(file, _)| file.to_owned()),
         line: location.and_then(|(_, line)| line),
         title: describe::title(finding),
-        message: embedded_text(finding),
+        message: embedded_text(finding, option_prefix),
     }
 }
 
@@ -70,7 +70,8 @@ fn gaps(findings: &Findings<'_>) -> Option<Annotation> {
 
 /// Returns one annotation for each new finding, and one more if something was not raced.
 pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
-    let new = findings.new.iter().map(annotation);
+    let prefix = findings.scan.option_prefix;
+    let new = findings.new.iter().map(|found| annotation(found, prefix));
     new.chain(gaps(findings)).collect()
 }
 
@@ -78,7 +79,7 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
 /// Rowlock.
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
-        let annotation = annotation(finding);
+        let annotation = annotation(finding, findings.scan.option_prefix);
         let mut result = sarif::result(
             &annotation,
             &annotation.message,
@@ -96,7 +97,7 @@ pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> S
 pub fn junit(findings: &Findings<'_>) -> String {
     let mut cases = Vec::new();
     for finding in &findings.new {
-        let text = embedded_text(finding);
+        let text = embedded_text(finding, findings.scan.option_prefix);
         let name = match finding.rule() {
             Some(rule) => format!("{rule} at {}", describe::position(finding)),
             None => "races in libraries".to_owned(),

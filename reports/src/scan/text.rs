@@ -46,7 +46,8 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
         }
     } else {
         let errors = findings.of_level(Level::Error).take(ERRORS_SHOWN);
-        blocks.extend(errors.map(|error| describe::short_form(error, options)));
+        let prefix = findings.scan.option_prefix;
+        blocks.extend(errors.map(|error| describe::short_form(error, prefix, options)));
     }
     blocks.push(summary(findings, options));
     blocks.join("\n")
