@@ -416,7 +416,8 @@ fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
     assert_eq!(
         hints(&fix),
         [
-            "Django: first run Model.objects.select_for_update().get(id=...) on the model of `team`, \
+            "Django: lock the row of `team` first, by using .select_for_update() in an earlier query \
+             that loads it, or by running Model.objects.select_for_update().get(id=...), \
              with all these statements in transaction.atomic()"
         ]
     );

@@ -22,6 +22,18 @@ struct Spelling {
     unique: &'static str,
 }
 
+impl Spelling {
+    /// Returns the code that locks the rows of a query. With `has_table`, it locks only those of
+    /// the query's first table.
+    fn lock_code(&self, has_table: bool) -> &'static str {
+        match self.lock {
+            Some((_, of_table)) if has_table => of_table,
+            Some((plain, _)) => plain,
+            None => "FOR UPDATE in $queryRaw",
+        }
+    }
+}
+
 fn spelling(orm: Orm) -> Spelling {
     match orm {
         Orm::Django => Spelling {
@@ -175,6 +187,17 @@ pub(super) fn duplicate(orm: Orm) -> String {
     format!("{}: {text}", spelling(orm).name)
 }
 
+/// Returns one line on how to keep rows locked from a query until the write that relies on it.
+pub(super) fn locked_rows(orm: Orm) -> String {
+    let spelling = spelling(orm);
+    format!(
+        "{}: load the rows with {}, and run the query and the write in {}",
+        spelling.name,
+        spelling.lock_code(false),
+        spelling.transaction
+    )
+}
+
 /// Returns a line that says how to write `fix` in the program's ORM, such as
 /// `Django: .select_for_update()`. Returns `None` if the statements are raw SQL.
 ///
@@ -207,11 +230,6 @@ pub(super) fn line(fix: &Fix, orms: &[Orm]) -> Option<String> {
 fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
     let spelling = spelling(orm);
     let are_row_queries = fix.statements.iter().all(|s| s.is_row_query);
-    let lock = |has_table: bool| match spelling.lock {
-        Some((_, of_table)) if has_table => of_table,
-        Some((plain, _)) => plain,
-        None => "FOR UPDATE in $queryRaw",
-    };
     let mut text = match &fix.change {
         // Django, for one, silently drops the lock from `count()` and `aggregate()`.
         Change::Lock { .. } | Change::RangeLock { .. } | Change::Order { .. }
@@ -220,17 +238,18 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
             is_in_full.then(|| "send the changed statement as raw SQL".to_owned())?
         }
         Change::Lock { clause } | Change::RangeLock { clause } => {
-            lock(clause != "FOR UPDATE").to_owned()
+            spelling.lock_code(clause != "FOR UPDATE").to_owned()
         }
         Change::ParentLock { table, key } if is_in_full => {
             let query = spelling.parent.replace("TABLE", table);
-            let mut text = format!("first run {}", query.replace("COLUMN", key));
-            if !spelling.parent.contains("TABLE") {
-                text += &format!(" on the model of `{table}`");
-            }
-            text
+            format!(
+                "lock the row of `{table}` first, by using {} in an earlier query that loads it, \
+                 or by running {}",
+                spelling.lock_code(false),
+                query.replace("COLUMN", key)
+            )
         }
-        Change::ParentLock { .. } => lock(false).to_owned(),
+        Change::ParentLock { .. } => spelling.lock_code(false).to_owned(),
         Change::Order { column } => spelling
             .order
             .replace("COLUMN", column.trim_matches(['"', '`'])),

@@ -279,12 +279,16 @@ impl Unchecked {
             ),
             Need::Migration(need) => migration::need(need, self, &table),
         };
+        let mut details = Vec::from_iter(hint);
+        if matches!(self.need, Need::KeepRows | Need::KeepOtherRows) {
+            details.extend(self.check.orm.map(spelling::locked_rows));
+        }
         Advice {
             is_fix: false,
             is_checked: false,
             sentence: format!("{summary} {rest}"),
             summary,
-            details: Vec::from_iter(hint),
+            details,
             evidence,
         }
     }
@@ -322,6 +326,36 @@ impl Fixes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_to_keep_rows_names_the_lock_of_a_known_orm() {
+        let django = "Django: load the rows with .select_for_update(), and run the query and the \
+                      write in transaction.atomic()";
+        for (need, orm, expected) in [
+            (Need::KeepRows, Some(Orm::Django), Some(django)),
+            (Need::KeepOtherRows, Some(Orm::Django), Some(django)),
+            (Need::KeepRows, None, None),
+            (Need::KeepAbsent, Some(Orm::Django), None),
+        ] {
+            let sender = Sender {
+                process: "request-1".to_owned(),
+                step: None,
+                locations: vec!["views.py:1".to_owned()],
+                orm,
+                verb: Verb::Select,
+                sql: "SELECT * FROM booking".to_owned(),
+            };
+            let unchecked = Unchecked {
+                need,
+                table: None,
+                check: sender.clone(),
+                act: sender,
+            };
+            let advice = unchecked.advice(String::new());
+            assert!(!advice.is_checked);
+            assert_eq!(advice.details.get(1).map(String::as_str), expected);
+        }
+    }
 
     #[test]
     fn an_interrupted_search_is_not_said_to_have_reached_a_limit() {

@@ -231,15 +231,18 @@ fn short_answers(finding: &Finding<'_>) -> String {
 }
 
 /// Returns the fix that the scan has verified by running the race again, with its details. If there
-/// is none, returns the unverified advice in one sentence.
+/// is none, returns the unverified advice in the same form.
 fn short_fix(finding: &Finding<'_>) -> Option<String> {
     let advice = finding.fixes()?.advice()?;
     let label = advice.label();
+    let details = String::from_iter(advice.details.iter().map(|line| format!("\n{line}")));
     if !advice.is_checked {
-        return Some(format!("{label}, not checked: {}", advice.sentence));
+        return Some(format!(
+            "{label}, not checked: {}{details}",
+            advice.sentence
+        ));
     }
     let server = String::from_iter(finding.race.server.iter().map(|name| format!(" on {name}")));
-    let details = String::from_iter(advice.details.iter().map(|line| format!("\n{line}")));
     Some(format!(
         "{label}, checked{server}: {}{details}",
         advice.sentence
