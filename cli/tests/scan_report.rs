@@ -651,6 +651,21 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
 }
 
 #[test]
+fn an_empty_recording_is_counted_only_if_the_application_has_changed() {
+    for changes_application in [false, true] {
+        let scan = ScanReport {
+            change: Some(ChangeReport {
+                changes_application,
+                ..ChangeReport::default()
+            }),
+            ..ScanReport::default()
+        };
+        let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+        assert_eq!(text.contains("Recorded:"), changes_application, "{text}");
+    }
+}
+
+#[test]
 fn without_requests_most_calls_must_be_raced() {
     let basis = Basis {
         is_call: [true, true],

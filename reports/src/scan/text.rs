@@ -227,9 +227,13 @@ fn cost(scan: &ScanReport) -> String {
 pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
     let mut lines = Vec::new();
+    // The recording is turned off for a pull request that does not change the application. Counts
+    // of 0 would then suggest a broken setup.
+    let is_unrecorded = scan.requests + scan.calls == 0
+        && scan.change.iter().any(|change| !change.changes_application);
     // These counts help to judge a scan that has found nothing, and would only distract from
     // errors.
-    if is_verbose || findings.of_level(Level::Error).next().is_none() {
+    if !is_unrecorded && (is_verbose || findings.of_level(Level::Error).next().is_none()) {
         lines.push(recorded(scan));
     }
     lines.extend(is_verbose.then(|| cost(scan)));
