@@ -248,7 +248,7 @@ impl ScanDisplay {
     }
 }
 
-/// Returns the words that follow the count of the races, such as `, about 3 min left`.
+/// Returns the words that follow the count in a line of progress, such as `, about 3 min left`.
 fn time_left(progress: ScanProgress) -> String {
     match progress.remaining.map(|time| time.as_secs()) {
         None if progress.tests_left > 0 => {
@@ -290,14 +290,18 @@ impl ScanObserver for ScanDisplay {
         let left = time_left(progress);
         self.progress.bar.set_length(planned as u64);
         self.progress.bar.set_position(done as u64);
+        // The counts include the searches for further races, and the speculative pairs that are
+        // then dropped. They are not called races, because the summary counts fewer of those.
         if self.output.show_progress && self.have_tests_ended.load(Relaxed) {
-            self.progress.announce(&format!("races{left}"));
+            self.progress.announce(&format!("experiments{left}"));
         } else if done < planned && self.take_turn_to_print() {
             let begun = match progress.begun {
                 0 => String::new(),
                 count => format!(", {count} more begun"),
             };
-            self.print(&format!("{done} of {planned} races done{begun}{left}"));
+            self.print(&format!(
+                "{done} of {planned} experiments done{begun}{left}"
+            ));
         }
     }
 

@@ -128,7 +128,8 @@ impl std::fmt::Debug for ScanOptions {
     }
 }
 
-/// How far a scan has come.
+/// How far a scan has come. A search for further races, as at a limit such as a quota, counts as a
+/// race here, so these numbers can be higher than those of the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanProgress {
     /// The number of races that are over.

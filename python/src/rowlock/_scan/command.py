@@ -26,9 +26,9 @@ _INCONCLUSIVE = 3
 _FOR_REVIEW = 6
 
 _VERDICTS = {
-    _FOUND_RACES: "has found new races",
+    _FOUND_RACES: "has new findings",
     _INCONCLUSIVE: "is inconclusive",
-    _FOR_REVIEW: "has found new races",
+    _FOR_REVIEW: "has new findings for review",
 }
 
 # This is bound at import time, because a test may replace `time.sleep` by a mock.
