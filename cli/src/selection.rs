@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use rowlock_pipeline::last_scan;
-use rowlock_pipeline::report::scan::saved::SavedReport;
+use rowlock_pipeline::report::scan::saved::{SavedFinding, SavedReport};
 use rowlock_pipeline::run::Failure;
 
 /// Arguments such as `1 3`, `note` or `ci.json 2`.
@@ -44,5 +44,22 @@ impl Selection {
                 "expected the numbers of findings, and at most one JSON report".to_owned(),
             )),
         }
+    }
+
+    /// Returns the finding with this number in `report`, which must come from [`read`](Self::read).
+    /// The error says that there is no such finding. Unless a file was named, it adds a likely
+    /// cause, which is that the user took the number from an earlier scan.
+    pub(crate) fn numbered<'a>(
+        &self,
+        report: &'a SavedReport,
+        number: usize,
+    ) -> Result<&'a SavedFinding, String> {
+        report.numbered(number).map_err(|mut problem| {
+            if self.files.is_empty() {
+                problem += ". The last scan has replaced any earlier report, even if it only \
+                            repeated one finding; to see the other findings, run the full scan again";
+            }
+            problem
+        })
     }
 }

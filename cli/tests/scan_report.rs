@@ -1001,6 +1001,16 @@ fn the_saved_report_is_shown_and_accepted_without_another_scan() {
         &["SELECT balance", "repeat it: pytest"],
     );
     assert_reports(&run(&["accept", "1", "4"]), 2, &["the last one is 3"]);
+    assert_reports(
+        &run(&["show", "4"]),
+        2,
+        &["has replaced any earlier report"],
+    );
+    let (_, text) = run(&["show", ".rowlock/report.json", "4"]);
+    assert!(
+        text.contains("no finding 4") && !text.contains("replaced"),
+        "{text}"
+    );
     assert_reports(&run(&["accept", "1"]), 0, &["Added 1 line"]);
     fs::write(project.join("ci.json"), json.lines().next().unwrap()).unwrap();
     assert_reports(

@@ -53,7 +53,10 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             .of_level(Level::Error)
             .filter(|found| found.fails)
             .collect()),
-        numbers => numbers.iter().map(|&n| report.numbered(n)).collect(),
+        numbers => numbers
+            .iter()
+            .map(|&n| selection.numbered(&report, n))
+            .collect(),
     };
     let findings = findings.map_err(Failure::Usage)?;
     let mut entries = Vec::new();

@@ -42,7 +42,8 @@ pub(crate) struct Args {
 /// Prints the long form of each selected finding.
 fn show_findings(selection: &Selection, output: &Output) -> Result<Exit, Failure> {
     let (report, _) = selection.read()?;
-    let mut findings = Vec::from_iter(selection.numbers.iter().map(|&n| report.numbered(n)));
+    let numbers = selection.numbers.iter();
+    let mut findings = Vec::from_iter(numbers.map(|&n| selection.numbered(&report, n)));
     if selection.has_note {
         let note = report.of_level(Level::Note).next();
         findings
