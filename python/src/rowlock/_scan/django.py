@@ -77,7 +77,7 @@ _MEMORY_CACHE = "django.core.cache.backends.locmem.LocMemCache"
 _ATOMIC = "Django ran each request in one transaction, because of {}."
 _NOT_ATOMIC = (
     "Django ran the requests without ATOMIC_REQUESTS, as in the test settings. If production has "
-    "it, add --rowlock-atomic-requests."
+    "it, add --rowlock-atomic-requests; otherwise, you need not do anything."
 )
 
 _get_response = BaseHandler.get_response
