@@ -228,10 +228,10 @@ fn findings_are_grouped_by_line_and_ranked() {
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
         Skipped: 1 of 6 races
-          1: it hangs
+          1 race: it hangs
             remedy: to exclude the route, use --exclude
         Cut short: 1 of 6 races
-          1: the time limit of the scan was reached
+          1 race: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
           --verbose lists these races.
 
@@ -609,7 +609,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
         Skipped: 2 of 2 races with a direct call
-          2: an argument is a model object
+          2 races: an argument is a model object
             remedy: to exclude the route, use --exclude
           --verbose lists these races.
 
@@ -707,11 +707,11 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races
-          1: it hangs
+          1 race: it hangs
             POST /upload (test_bank.py::test_it)
             remedy: to exclude the route, use --exclude
         Cut short: 1 of 6 races
-          1: the time limit of the scan was reached
+          1 race: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
             remedy: raise --max-time, or divide the scan with --shard
         Baseline: 1 line matched no finding of this scan. You can delete a line if its race has been fixed,

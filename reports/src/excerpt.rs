@@ -19,7 +19,6 @@ use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{
     Annotation, AnnotationKind, Group, Level, Origin, Padding, Renderer, Snippet,
 };
-use rowlock_model::Outcome;
 use rowlock_model::blame::BlameKind;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::ChangeKind;
@@ -27,6 +26,7 @@ use rowlock_model::redact::mask;
 use rowlock_model::schedule::final_outcome;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
+use rowlock_model::{Outcome, Value};
 
 use crate::blame::{BlameView, CACHED_VALUE, StatementView, process, through};
 use crate::finding::error_name;
@@ -228,14 +228,22 @@ fn result(violation: &Violation, view: &StatementView) -> String {
     match (view.verb, &done.rows[..]) {
         // A count or an `EXISTS` query always returns one row, so "finds 1 row" would be
         // misleading. A single value is shown instead.
-        (Verb::Select, [row]) if row.len() == 1 => {
-            format!("reads {}", short_value(&row[0].to_string()))
-        }
+        (Verb::Select, [row]) if row.len() == 1 => reads(&row[0]),
         (Verb::Select, _) => format!("finds {rows}"),
         (Verb::Insert, _) => format!("inserts {rows}"),
         (Verb::Update, _) => format!("updates {rows}"),
         (Verb::Delete, _) => format!("deletes {rows}"),
         _ => "succeeds".to_owned(),
+    }
+}
+
+/// Says that a query has returned this single value, as in `reads 0` or `reads 'ready'`. Text is
+/// quoted, so that it is not taken for a part of the sentence.
+fn reads(value: &Value) -> String {
+    let shown = short_value(&value.to_string());
+    match value {
+        Value::Text(_) => format!("reads '{shown}'"),
+        _ => format!("reads {shown}"),
     }
 }
 
@@ -270,7 +278,14 @@ fn meanwhile(blame: &BlameView) -> Option<String> {
 mod tests {
     use rowlock_model::{Value, redact};
 
-    use super::short_value;
+    use super::{reads, short_value};
+
+    #[test]
+    fn only_text_is_quoted() {
+        assert_eq!(reads(&Value::Text("ready".into())), "reads 'ready'");
+        assert_eq!(reads(&Value::Int(0)), "reads 0");
+        assert_eq!(reads(&Value::Null), "reads NULL");
+    }
 
     #[test]
     fn two_dashes_in_a_value_do_not_start_a_comment() {

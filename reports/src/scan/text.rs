@@ -383,7 +383,8 @@ fn reasons(
             // The further lines of a reason quote the output of the application.
             let mut reason = reason.as_str().lines();
             let first = reason.next().unwrap_or_default();
-            lines.push(format!("  {}: {first}", number(races.len())));
+            let count = pluralize(races.len() as u64, "race");
+            lines.push(format!("  {count}: {first}"));
             if is_verbose {
                 lines.extend(reason.map(|line| format!("      {line}")));
                 let name = |r: &&RaceReport| format!("    {} ({})", r.race.name(), r.race.test);
@@ -393,7 +394,10 @@ fn reasons(
         lines.push(format!("    remedy: {}", remedy(&alike[0])));
     }
     let rest: usize = rest.iter().map(|(_, races)| races.len()).sum();
-    lines.extend((rest > 0).then(|| format!("  {}: other reasons", number(rest))));
+    if rest > 0 {
+        let count = pluralize(rest as u64, "race");
+        lines.push(format!("  {count}: other reasons"));
+    }
     lines
 }
 
