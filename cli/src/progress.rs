@@ -1,4 +1,4 @@
-//! The progress bar of long checks.
+//! The progress of long checks: a bar on a terminal, and occasional lines in a log.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -24,10 +24,34 @@ const TICK: Duration = Duration::from_millis(100);
 /// The least time between two lines of progress in a log.
 const LINE_INTERVAL: Duration = Duration::from_secs(20);
 
+/// The environment variable with which Rowlock's own tests turn off the lines of
+/// [`ProgressBar::with_notices`], so that the output does not depend on the speed of the machine.
+const NO_PROGRESS_LINES: &str = "ROWLOCK_TEST_NO_PROGRESS_LINES";
+
 /// Follows the first line of progress of a Rust test.
 const HOW_TO_SHORTEN: &str = "ROWLOCK_MAX_TIME=2min sets a time limit, and ROWLOCK_FIXES=never \
     skips the search for a fix; a search is shorter with fewer jobs, with fewer concurrent tasks in \
     each client, or with `.delays(0)`, which leaves out timeouts and expiring leases";
+
+/// What a check is doing, and how the user could shorten it.
+#[derive(Debug)]
+struct Activity {
+    /// The words that follow "now" in a line of progress, such as `starting a server`.
+    description: String,
+    /// Advice that has not been shown yet.
+    advice: Option<String>,
+}
+
+impl Activity {
+    /// Returns the lines to print when the check has run for `seconds`. The advice is returned only
+    /// once. If a progress bar already shows the activity, no line describes it.
+    fn take_lines(&mut self, seconds: u64, has_bar: bool) -> Vec<String> {
+        let progress = format!("running for {seconds} s, now {}", self.description);
+        let mut lines = if has_bar { Vec::new() } else { vec![progress] };
+        lines.extend(self.advice.take());
+        lines
+    }
+}
 
 /// A bar on standard error that counts the cases and describes the current search. It is not drawn
 /// with `--quiet`, or if standard error is not a terminal.
@@ -38,7 +62,7 @@ pub(crate) struct ProgressBar {
     /// Whether a notice is a JSON object on standard output, for a caller that passes it on.
     has_json_notices: bool,
     /// The current activity of the check, for [`with_notices`](Self::with_notices).
-    activity: Mutex<String>,
+    activity: Mutex<Activity>,
     start: Instant,
     shown: Once,
 }
@@ -63,7 +87,10 @@ impl ProgressBar {
             bar: bar.with_style(style(cases != 1)),
             output: *output,
             has_json_notices: false,
-            activity: Mutex::new("starting".to_owned()),
+            activity: Mutex::new(Activity {
+                description: "starting".to_owned(),
+                advice: None,
+            }),
             start: Instant::now(),
             shown: Once::new(),
         }
@@ -74,25 +101,37 @@ impl ProgressBar {
         self.has_json_notices = true;
     }
 
-    /// Calls `check`. Meanwhile, if notices go to a Rust test, which cannot show the bar, sends one from
-    /// time to time that names the current activity of the check.
-    pub(crate) fn with_notices<T>(&self, check: impl FnOnce() -> T) -> T {
-        if !self.has_json_notices || !self.output.log_progress {
+    /// Calls `check`. Meanwhile, from time to time, sends a notice with any new advice and, if there
+    /// is no bar, one that names the current activity of the check.
+    ///
+    /// `is_json` is whether the results are printed as JSON. The Python and Node.js packages read
+    /// that format, and copy standard error into their reports, so nothing is printed there.
+    pub(crate) fn with_notices<T>(&self, is_json: bool, check: impl FnOnce() -> T) -> T {
+        let is_wanted = if self.has_json_notices {
+            self.output.log_progress
+        } else {
+            !is_json
+        };
+        if !is_wanted || std::env::var_os(NO_PROGRESS_LINES).is_some() {
             return check();
         }
-        let mut advice = Some(HOW_TO_SHORTEN);
+        let mut for_rust_test = self.has_json_notices.then_some(HOW_TO_SHORTEN);
         let remind = || {
             let seconds = self.start.elapsed().as_secs();
-            let activity = self.activity().clone();
-            self.notify(&format!("running for {seconds} s, now {activity}"));
-            if let Some(advice) = advice.take() {
+            let lines = self
+                .activity()
+                .take_lines(seconds, self.output.show_progress);
+            for line in lines {
+                self.notify(&line);
+            }
+            if let Some(advice) = for_rust_test.take() {
                 self.notify(advice);
             }
         };
         repeat_during(LINE_INTERVAL, remind, check)
     }
 
-    fn activity(&self) -> MutexGuard<'_, String> {
+    fn activity(&self) -> MutexGuard<'_, Activity> {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -139,15 +178,18 @@ fn repeat_during<T>(
 
 impl Observer for ProgressBar {
     fn update(&self, case: &Case, progress: &Progress, elapsed: Duration) {
-        *self.activity() = "searching for a violation".to_owned();
-        if !self.is_due() {
-            return;
-        }
-        let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
         let size = match progress.executions {
             0 => pluralize(progress.states, "state"),
             runs => pluralize(runs, "run"),
         };
+        self.activity().description = match (progress.states, progress.executions) {
+            (0, 0) => "searching for a violation".to_owned(),
+            _ => format!("searching for a violation ({size} so far)"),
+        };
+        if !self.is_due() {
+            return;
+        }
+        let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
         // The name comes last, because the end of the message is cut off to fit.
         self.show(format!(
             "{size}, {} steps/s, depth {}, {} MiB: {}",
@@ -159,7 +201,7 @@ impl Observer for ProgressBar {
     }
 
     fn announce(&self, activity: &str) {
-        *self.activity() = activity.to_owned();
+        self.activity().description = activity.to_owned();
         if self.output.show_progress {
             self.show(activity.to_owned());
         }
@@ -175,7 +217,13 @@ impl Observer for ProgressBar {
         }
     }
 
+    fn suggest(&self, advice: &str) {
+        self.activity().advice = Some(advice.to_owned());
+    }
+
     fn advance(&self) {
+        // The report of the case that has just ended contains the advice.
+        self.activity().advice = None;
         self.bar.inc(1);
         if self.is_due() {
             self.show(String::new());
@@ -329,6 +377,33 @@ mod tests {
         let tick = move || sender.send(()).unwrap();
         let work = || ticks.iter().take(2).count();
         assert_eq!(repeat_during(Duration::from_millis(1), tick, work), 2);
+    }
+
+    fn activity_with_advice() -> Activity {
+        Activity {
+            description: "starting".to_owned(),
+            advice: Some("advice".to_owned()),
+        }
+    }
+
+    #[test]
+    fn a_log_gets_the_activity_each_time_and_the_advice_once() {
+        let mut activity = activity_with_advice();
+        assert_eq!(
+            activity.take_lines(20, false),
+            ["running for 20 s, now starting", "advice"]
+        );
+        assert_eq!(
+            activity.take_lines(40, false),
+            ["running for 40 s, now starting"]
+        );
+    }
+
+    #[test]
+    fn only_the_advice_is_printed_beside_a_bar() {
+        let mut activity = activity_with_advice();
+        assert_eq!(activity.take_lines(20, true), ["advice"]);
+        assert!(activity.take_lines(40, true).is_empty());
     }
 
     #[test]

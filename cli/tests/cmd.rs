@@ -12,6 +12,7 @@ fn commands() {
         .env("NO_COLOR", "1")
         .env("ROWLOCK_REAL_SERVER", "never")
         .env("ROWLOCK_FIXES", "never")
+        .env("ROWLOCK_TEST_NO_PROGRESS_LINES", "1")
         .case("tests/cmd/*.md");
 }
 

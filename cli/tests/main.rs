@@ -48,6 +48,7 @@ fn rowlock_command() -> std::process::Command {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
     command.env("ROWLOCK_REAL_SERVER", "never");
     command.env("ROWLOCK_FIXES", "never");
+    command.env("ROWLOCK_TEST_NO_PROGRESS_LINES", "1");
     command.env("ROWLOCK_TEST_WORK_CLOCK", "1");
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         command.env("ROWLOCK_UNCONFINED", "1");

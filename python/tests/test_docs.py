@@ -123,6 +123,8 @@ class Sandbox:
         (directory / "rowlock").symlink_to(find_binary())
         path = [str(directory), str(Path(sys.executable).parent), os.environ["PATH"]]
         self.environment = os.environ | {"PATH": os.pathsep.join(path), "NO_COLOR": "1"}
+        # Whether a command prints lines of progress depends on the speed of the machine.
+        self.environment["ROWLOCK_TEST_NO_PROGRESS_LINES"] = "1"
         # The reader's pytest loads the installed plugins, but has neither pytest-xdist nor
         # pytest-timeout. It keeps no cache, since `cd examples` leads into the repository itself.
         self.environment["PYTEST_ADDOPTS"] = "-p no:xdist -p no:timeout -p no:cacheprovider"

@@ -98,7 +98,8 @@ pub(super) fn report(
     }
     let mut reporter = reporter::for_format(suite.files(), config, output);
     reporter.start()?;
-    let report = progress.with_notices(|| {
+    let is_json = config.report.format == args::CheckFormat::Json;
+    let report = progress.with_notices(is_json, || {
         suite.run(&progress, &mut |event| {
             progress.suspend(|| match event {
                 SuiteEvent::Finding {
