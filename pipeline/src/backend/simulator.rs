@@ -28,8 +28,9 @@ use crate::database::simulator;
 use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
-use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
+use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt, origin};
 use crate::simulation::attempt::calls_for_clock_advance;
+use crate::simulation::live::enqueue_hint;
 use crate::simulation::programs::{Programs, load as load_programs, resume};
 use crate::{
     BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
@@ -167,7 +168,16 @@ impl Backend for Simulator<'_> {
         // Report once right away. A search that spends its time running programs can take minutes
         // to reach its first progress report.
         observer.update(&selected.named, &Progress::default(), Duration::ZERO);
+        let hint = Vec::from_iter(enqueue_hint(selected.case, &explore));
+        let mut hint = origin::render(&hint, config.origin).pop();
         let on_progress = &mut |progress: &Progress| {
+            // An exhaustive search counts states, so a count of executions of programs shows that
+            // the random episodes for workers that never exit have begun.
+            if let Some(hint) = hint.take_if(|_| progress.executions > 0) {
+                observer.suggest(&format!(
+                    "note: this check consists of randomly chosen runs (episodes), and {hint}"
+                ));
+            }
             observer.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())
         };

@@ -11,7 +11,7 @@ mod live;
 mod locations;
 mod older_version;
 mod options;
-mod origin;
+pub(crate) mod origin;
 pub(crate) mod real;
 pub(crate) mod servers;
 pub(crate) mod suite;

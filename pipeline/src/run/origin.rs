@@ -62,7 +62,7 @@ fn method_phrase(setting: Setting) -> &'static str {
 
 /// Renders `notes` as sentences. Depending on `origin`, a note refers to a setting as a key of the
 /// scenario file, as a command-line option or as a Rust method.
-pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
+pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     let phrase = match origin {
         Origin::Files => Setting::file_phrase,
         Origin::CommandLine => flag_phrase,

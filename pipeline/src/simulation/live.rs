@@ -424,11 +424,6 @@ pub(super) fn combine(
         if let Some(scope) = &mut found.scope.live {
             scope.series = options.series;
         }
-        if case.live.enqueue.is_none() && has_property(case, options) {
-            let text = "each episode started the programs again from the setup; to start them \
-                        only once and check many times faster, ";
-            notes.push(Note::hint(text).setting(Setting::Enqueue, ""));
-        }
         notes.extend(
             case.live
                 .enqueue
@@ -436,10 +431,21 @@ pub(super) fn combine(
                 .and_then(|_| shared_minimum(case)),
         );
     }
+    notes.extend(enqueue_hint(case, options));
     counts.live = Some(Box::new(live));
     found.counts = counts;
     found.notes.clone_from(&notes);
     CaseOutcome::Done(found, notes).into()
+}
+
+/// Returns the advice to supply a statement that adds a job, if the random episodes of a case have
+/// to restart its programs for lack of one. A case without a property gets no advice, because it
+/// has only a few episodes.
+pub(crate) fn enqueue_hint(case: &Case, options: &ExploreOptions) -> Option<Note> {
+    let is_slow = case.has_programs() && case.live.enqueue.is_none() && has_property(case, options);
+    let text = "each episode starts the programs again; to check many times faster, ";
+    let rest = " (an example; use the SQL that adds one of your jobs)";
+    is_slow.then(|| Note::hint(text).setting(Setting::Enqueue, rest))
 }
 
 /// Returns a warning if a property requires a minimum number of events in total, instead of for
@@ -510,4 +516,64 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         return (Verdict::Incomplete(reason), None);
     };
     (unexercised(reason), None)
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::live::LiveScope;
+    use rowlock_model::schedule::Schedule;
+    use rowlock_scenarios::Source;
+
+    use super::*;
+
+    const NEVER: &str = "never = [{ name = 'p', sql = 'SELECT 1' }]";
+
+    /// Returns a case of two workers, with these further keys of a scenario file.
+    fn case(keys: &str) -> Case {
+        let start = "title = 't'\ndatabases = ['postgres']\n\
+                     process = [{ name = 'worker', count = 2, command = ['true'] }]";
+        let source = Source::new("test.toml", format!("{start}\n{keys}"));
+        Scenario::parse(source).unwrap().cases[0].clone()
+    }
+
+    fn violated() -> Verdict {
+        let violation = serde_json::json!({
+            "property": rowlock_model::Property::Failed,
+            "detail": "",
+            "schedule": Schedule::default(),
+        });
+        let violation: rowlock_model::verdict::Violation =
+            serde_json::from_value(violation).unwrap();
+        violation.into()
+    }
+
+    /// Returns the result of a series of episodes that has this verdict.
+    fn series(verdict: Verdict) -> Attempt {
+        let mut found = Exploration::new(verdict, Scope::default());
+        found.scope.live = Some(LiveScope::default());
+        CaseOutcome::Done(found, Vec::new()).into()
+    }
+
+    fn notes(attempt: Attempt) -> Vec<Note> {
+        let CaseOutcome::Done(_, notes) = attempt.outcome else {
+            panic!("there is no verdict");
+        };
+        notes
+    }
+
+    #[test]
+    fn only_a_long_check_that_restarts_its_programs_is_advised_to_enqueue() {
+        let hint = |keys: &str| enqueue_hint(&case(keys), &ExploreOptions::default());
+        assert!(hint(NEVER).is_some());
+        assert_eq!(hint(""), None);
+        assert_eq!(hint(&format!("{NEVER}\nenqueue = 'SELECT 1'")), None);
+    }
+
+    #[test]
+    fn a_violation_has_the_advice_to_enqueue_too() {
+        let case = case(NEVER);
+        let options = ExploreOptions::default();
+        let combined = combine(&case, &options, [series(violated())]);
+        assert_eq!(notes(combined), [enqueue_hint(&case, &options).unwrap()]);
+    }
 }

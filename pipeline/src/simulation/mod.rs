@@ -7,7 +7,7 @@ pub(crate) mod attempt;
 pub(crate) mod coverage;
 pub(crate) mod debugging;
 mod hints;
-mod live;
+pub(crate) mod live;
 pub(crate) mod permission;
 pub(crate) mod programs;
 mod series;
