@@ -105,6 +105,20 @@ pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Atte
     attempt
 }
 
+/// Amends the result of random episodes that were run because a worker kept polling. Unless they
+/// have found a violation, adds a note on how to get an exhaustive search of that worker.
+pub(super) fn suggest_stopping(attempt: &mut Attempt) {
+    if let CaseOutcome::Done(found, notes) = &mut attempt.outcome
+        && found.verdict.violation().is_none()
+    {
+        notes.push(Note::hint(
+            "to get an exhaustive search and the verdict `holds`, make the worker exit when a read \
+             of the pipe in ROWLOCK_IDLE_FILE returns, or in a Rust test when `db.idle()` completes",
+        ));
+        found.notes.clone_from(notes);
+    }
+}
+
 /// Runs series (batches of random episodes) of one case on the current thread. It holds the
 /// simulated server in its state after the setup, from which each series starts.
 pub(super) struct Runner<'a> {
@@ -567,6 +581,16 @@ mod tests {
         assert!(hint(NEVER).is_some());
         assert_eq!(hint(""), None);
         assert_eq!(hint(&format!("{NEVER}\nenqueue = 'SELECT 1'")), None);
+    }
+
+    #[test]
+    fn stopping_when_idle_is_suggested_only_without_a_violation() {
+        let sample = Verdict::Incomplete(IncompleteReason::Episodes { count: 1, seed: 1 });
+        for (verdict, count) in [(sample, 1), (violated(), 0)] {
+            let mut attempt = series(verdict);
+            suggest_stopping(&mut attempt);
+            assert_eq!(notes(attempt).len(), count);
+        }
     }
 
     #[test]

@@ -102,10 +102,14 @@ fn search_with_seeds(
             && let Some(cause) = cause_of_live_mode(case, reason, &seeds)
             && case.processes.iter().all(|p| p.http_requests().is_empty())
         {
+            let keeps_polling = matches!(reason.cause(), IncompleteReason::KeepsPolling(_));
             let runs = seeds.runs();
             // Dropping the seeds ends the program runs that the search has left waiting.
             drop(seeds);
-            let attempt = live::check(scenario, case, is_imported, &options, on_progress);
+            let mut attempt = live::check(scenario, case, is_imported, &options, on_progress);
+            if keeps_polling {
+                live::suggest_stopping(&mut attempt);
+            }
             return live::after_search(attempt, &cause, runs);
         }
         let worst = exploration.verdict.violation();
