@@ -208,9 +208,8 @@ pub(crate) struct CheckOptions {
     )]
     pub(crate) seed: Option<Seeds>,
     /// Repeat only a part of a check of workers that never exit. Such a check consists of episodes,
-    /// each of which adds a few jobs and waits until they are done. Every 20 episodes form a
-    /// series, for which the workers are started anew. The report of a bug gives the number of its
-    /// series
+    /// each of which adds a few jobs and lets the workers run. Every 20 episodes form a series, for
+    /// which the workers are started anew. The report of a bug gives the number of its series
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
     pub(crate) only_series: Option<u32>,
     /// Try N random orders of the statements instead of all orders. Use this if a complete search

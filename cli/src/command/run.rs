@@ -60,16 +60,18 @@ pub(crate) struct Args {
     /// that place
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
-    /// Length of a check of workers that never exit, in episodes. An episode adds a few jobs,
-    /// causes at most one fault, such as a long pause of a worker, and waits until the jobs are
-    /// done [default: 200]
+    /// Length of a check of workers that never exit, in episodes. An episode adds a few jobs, and
+    /// causes at most one fault, such as a long pause of a worker. It checks that the jobs get
+    /// finished only with --at-end or --at-least-once [default: 200]
     #[arg(long, value_name = "N", conflicts_with = "request", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workers")]
     episodes: Option<u32>,
     /// Query that finds bad data, and so must never return a row. It is run on the committed data
     /// after every step (repeatable)
     #[arg(long, value_name = "SQL")]
     never: Vec<String>,
-    /// Query that must return no row once all instances have ended (repeatable)
+    /// Query that must return no row once all instances have ended. For workers that never exit,
+    /// give a query for unfinished jobs; each episode waits until it returns no row, and fails if
+    /// that takes more than a simulated day (repeatable)
     #[arg(long, value_name = "SQL")]
     at_end: Vec<String>,
     /// Event that the program must never report, such as 'job * lost', where * stands for any word.

@@ -281,7 +281,12 @@ impl<'a> Checker<'a> {
                 result.accepted = self.config.take_accepted(selected.case, &mut exploration);
                 result.found = exploration.verdict.to_string();
                 result.as_expected = meets_expectation(expect, &exploration, result.fail_on);
-                result.notes = origin::render(&notes, self.config.origin);
+                let lost_jobs =
+                    origin::note_on_lost_jobs(selected.case, &exploration, self.config.origin);
+                result.notes = Vec::from_iter(lost_jobs);
+                result
+                    .notes
+                    .extend(origin::render(&notes, self.config.origin));
                 if let Some(directory) = &self.config.write_schedules
                     && selected.has_schedules()
                     && let Err(failure) = save_all(

@@ -1,9 +1,11 @@
 //! Hints that depend on whether a scenario comes from a file, the flags of `rowlock run` or a Rust test.
 
+use rowlock_scenarios::scenario::{Property, Test, When};
+
 use super::Case;
 use crate::input::CaseFilter;
 use crate::report::Diagnostic;
-use crate::{Note, Setting};
+use crate::{Exploration, Note, Setting};
 
 /// Where the scenarios come from. Hints name the keys, flags or methods that the user can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,6 +73,46 @@ pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     notes.iter().map(|note| note.render(phrase)).collect()
 }
 
+/// Returns a warning if workers that never exit have passed their random episodes, but no property
+/// requires that jobs are finished. A queue that loses jobs passes such a check too.
+pub(super) fn note_on_lost_jobs(
+    case: &Case,
+    found: &Exploration,
+    origin: Origin,
+) -> Option<String> {
+    let is_live_pass = found.scope.live.is_some() && found.verdict.is_clean_sample();
+    if !is_live_pass || case.properties.iter().any(can_detect_lost_job) {
+        return None;
+    }
+    let means = match origin {
+        Origin::Files => {
+            "an `[[at_end]]` table whose `sql` returns the unfinished jobs, such as \
+             `SELECT id FROM job WHERE NOT done`"
+        }
+        Origin::CommandLine => {
+            "`--at-end` with a query for unfinished jobs, such as \
+             `--at-end 'SELECT id FROM job WHERE NOT done'`"
+        }
+        Origin::RustTest => {
+            "`at_end` with a query for unfinished jobs, such as \
+             `.at_end(NAME, \"SELECT id FROM job WHERE NOT done\")`"
+        }
+    };
+    Some(format!(
+        "nothing checked that the jobs get finished, so workers that lose jobs would pass too; add {means}"
+    ))
+}
+
+/// Returns whether a property can be violated by work that is never done. An upper limit on the
+/// number of events cannot, even if it is checked at the end.
+fn can_detect_lost_job(property: &Property) -> bool {
+    property.when == When::AtEnd
+        && match &property.test {
+            Test::Sql(_) => true,
+            Test::Event(test) => test.at_least > Some(0),
+        }
+}
+
 /// If a case has programs but no setup, adds to `error` the help that its tables may have to be
 /// created. Any existing help is kept instead.
 pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) -> Diagnostic {
@@ -106,8 +148,69 @@ pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::live::LiveScope;
+    use rowlock_scenarios::{Scenario, Source};
+
     use super::*;
-    use crate::Isolation;
+    use crate::{IncompleteReason, Isolation, Scope, Verdict};
+
+    const NEVER: &str = "never = [{ name = 'p', sql = 'SELECT 1' }]";
+
+    /// Returns the note on lost jobs for two workers with this property.
+    fn note(property: &str, found: &Exploration, origin: Origin) -> Option<String> {
+        let start = "title = 't'\ndatabases = ['postgres']\n\
+                     process = [{ name = 'worker', count = 2, command = ['true'] }]";
+        let source = Source::new("test.toml", format!("{start}\n{property}"));
+        let scenario = Scenario::parse(source).unwrap();
+        note_on_lost_jobs(&scenario.cases[0], found, origin)
+    }
+
+    fn live_pass() -> Exploration {
+        let verdict = Verdict::Incomplete(IncompleteReason::Episodes { count: 20, seed: 1 });
+        let mut found = Exploration::new(verdict, Scope::default());
+        found.scope.live = Some(LiveScope::default());
+        found
+    }
+
+    #[test]
+    fn only_a_property_that_requires_work_removes_the_note_on_lost_jobs() {
+        for (property, has_note) in [
+            (NEVER, true),
+            (
+                "at_end = [{ name = 'p', report = 'job * done', at_most = 1 }]",
+                true,
+            ),
+            (
+                "at_end = [{ name = 'p', report = 'job * done', at_least = 1 }]",
+                false,
+            ),
+            ("at_end = [{ name = 'p', sql = 'SELECT 1' }]", false),
+        ] {
+            let note = note(property, &live_pass(), Origin::Files);
+            assert_eq!(note.is_some(), has_note, "{property}");
+        }
+    }
+
+    #[test]
+    fn only_a_pass_of_the_live_mode_has_the_note_on_lost_jobs() {
+        let mut stopped = live_pass();
+        stopped.verdict = Verdict::stopped("time limit");
+        let exhaustive = Exploration::new(Verdict::Holds, Scope::default());
+        assert_eq!(note(NEVER, &stopped, Origin::Files), None);
+        assert_eq!(note(NEVER, &exhaustive, Origin::Files), None);
+    }
+
+    #[test]
+    fn the_note_on_lost_jobs_names_what_the_user_can_add() {
+        for (origin, means) in [
+            (Origin::Files, "`[[at_end]]`"),
+            (Origin::CommandLine, "`--at-end`"),
+            (Origin::RustTest, "`.at_end("),
+        ] {
+            let text = note(NEVER, &live_pass(), origin).unwrap();
+            assert!(text.contains(means), "{text}");
+        }
+    }
 
     #[test]
     fn the_key_isolation_is_suggested_only_if_a_level_was_selected() {
