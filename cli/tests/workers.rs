@@ -128,6 +128,16 @@ fn a_poll_before_the_arrival_of_a_job_is_no_stale_read() {
 }
 
 #[test]
+fn a_finding_says_that_no_fix_is_tried() {
+    let worker = shell_command(
+        "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; again",
+    );
+    let never = "--never=SELECT n FROM counter WHERE due IS NOT NULL";
+    let found = check(&[never, "--fixes=auto"], &worker);
+    assert_reports(&found, 1, &["tries no fixes for workers that never exit"]);
+}
+
+#[test]
 #[ignore = "long"]
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock_embedded::Verdict;
-use rowlock_pipeline::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
+use rowlock_pipeline::report::fixes::{Change, ChangedStatement, Fix, Fixes, Need, Orm};
 use rowlock_pipeline::run::{Case, Scenario, Source};
 use rowlock_pipeline::run::{CheckOptions, RealServer, Suite, SuiteEvent, TryFixes, check};
 use rowlock_scenarios::scenario::{Expectation, StepAction};
@@ -749,4 +749,33 @@ fn every_fix_in_the_corpus_holds() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(cases[2] > 0);
+}
+
+#[test]
+fn an_expired_lease_gets_the_advice_to_reject_the_late_worker() {
+    let text = "title = 't'
+        databases = ['postgres']
+        setup = '''
+        CREATE TABLE job (id int PRIMARY KEY, done bool DEFAULT false, until timestamptz);
+        CREATE TABLE sent (job int);
+        INSERT INTO job (id) VALUES (1);'''
+        never = [{ name = 'once', sql = 'SELECT 1 FROM sent HAVING count(*) > 1' }]
+        [[process]]
+        name = 'worker'
+        count = 2
+        step = [
+          { name = 'claim', sql = '''UPDATE job SET until = now() + interval '30 s'
+              WHERE NOT done AND (until IS NULL OR until < now()) RETURNING id''' },
+          { when = 'claim.rows > 0', sql = 'INSERT INTO sent VALUES (1)' },
+          { when = 'claim.rows > 0', sql = 'UPDATE job SET done = true' },
+        ]";
+    let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
+    let report = check(
+        &scenario,
+        &scenario.cases[0],
+        &options(TryFixes::AdviceOnly),
+    );
+    let advice = report.fixes.unwrap().unchecked.unwrap();
+    assert_eq!(advice.need, Need::FenceLease);
+    assert_eq!(advice.check.step.as_deref(), Some("claim"));
 }

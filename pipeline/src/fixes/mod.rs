@@ -116,6 +116,9 @@ impl Checker<'_> {
         // For workers that never exit, each candidate would have to repeat all the random episodes,
         // which takes too long.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
+        if is_wanted && is_live {
+            report.fixes.get_or_insert_default().is_live = true;
+        }
         // `rowlock merge` reports the results of programs that ran in shards, and may not be
         // allowed to run those programs itself.
         let is_forbidden = selected.case.has_programs() && !explore.allow_programs;

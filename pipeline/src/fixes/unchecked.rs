@@ -14,9 +14,9 @@ use super::lookup::Lookup;
 use super::migration::{Migration, names_any};
 use super::statement::{is_row_query, literal};
 
-/// Returns the unverified advice for a violation. It concerns the migration if one is involved, and
-/// otherwise the first pair of blamed statements: the stale read (`check`) and the write that
-/// relied on it (`act`). Returns `None` if there is neither.
+/// Returns the unverified advice for a violation. It concerns the migration or the expired lease if
+/// one is involved, and otherwise the first pair of blamed statements: the stale read (`check`) and
+/// the write that relied on it (`act`). Returns `None` if there is none of these.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
     if let Some(advice) = rejected_schema_change(history, dialect) {
         return Some(advice);
@@ -27,7 +27,7 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     if let Some(migration) = Migration::find(history, dialect) {
         return Some(migration.advice());
     }
-    if let Some(advice) = refused_upgrade(history) {
+    if let Some(advice) = refused_upgrade(history).or_else(|| expired_lease(history)) {
         return Some(advice);
     }
     let blame = history.violation.blame.first()?;
@@ -178,5 +178,27 @@ fn refused_upgrade(history: &History<'_>) -> Option<Unchecked> {
         table: None,
         check: history.sender(history.at(*read)?),
         act: history.sender(history.at(*write)?),
+    })
+}
+
+/// Returns the advice to reject the write of a late worker, if the violation is due to a lease that
+/// has expired. A violation that also needs a crash or a lost reply has another pattern, and gets no
+/// such advice.
+fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
+    let cause = &history.violation.trace.as_deref()?.cause;
+    if cause.pattern != Some(Pattern::ExpiredLease) {
+        return None;
+    }
+    let (claim, takeover) = cause.facts.iter().find_map(|fact| match fact {
+        Fact::Expired {
+            claim, takeover, ..
+        } => Some((claim, *takeover)),
+        _ => None,
+    })?;
+    Some(Unchecked {
+        need: Need::FenceLease,
+        table: Some(claim.table.clone()),
+        check: history.sender(history.at(claim.step)?),
+        act: history.sender(history.at(takeover)?),
     })
 }

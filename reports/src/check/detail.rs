@@ -77,9 +77,12 @@ pub fn before_fixes(
         let style = confirmation.status().style(&options.palette);
         paragraph(&confirmation.text(), style, options)
     });
+    // The report on workers that never exit has long notes. If it also reserved lines for its
+    // advice, too few would be left for the statements.
+    let fixes = report.fixes.as_ref().filter(|fixes| !fixes.is_live);
     let taken = head.lines().count()
         + confirmation.as_ref().map_or(0, |text| text.lines().count())
-        + report.fixes.as_ref().map_or(0, |_| FIXES_LINES)
+        + fixes.map_or(0, |_| FIXES_LINES)
         + acceptance(report, options).lines().count()
         + usize::from(report.replay_hint.is_some());
     let steps = match drawing {

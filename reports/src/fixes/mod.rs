@@ -60,6 +60,10 @@ pub struct Fixes {
     /// has not run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,
+    /// Whether no fix has been tried, because the finding comes from a check of workers that never
+    /// exit, which would take too long to repeat for each change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_live: bool,
     /// The ORMs that have sent the statements on which the violation depends. If no call stack is
     /// known, the common ones of the programs' language.
     pub orms: Vec<Orm>,
@@ -284,6 +288,10 @@ pub enum Need {
     /// A process makes two writes, and another process saw only the first. The writes must become
     /// visible together.
     WriteTogether,
+    /// A worker finishes a job after its lease has expired and the job has been claimed again. The
+    /// write that finishes a job must succeed only for the latest claim. Here the check is the
+    /// statement that took the lease, and the act is the one that took the job over.
+    FenceLease,
     /// The transactions of a deadlock must take their locks in the same order.
     LockOrder,
     /// A transaction on SQLite must take the write lock before it reads.

@@ -254,6 +254,17 @@ impl Unchecked {
                 format!("so that nothing sees the state {span}"),
                 None,
             ),
+            Need::FenceLease => (
+                "finish a job only if the worker still has its lease".to_owned(),
+                format!("from {check}"),
+                Some(
+                    "For example, store an owner or an attempt number (a fencing token) with each \
+                     claim, require it in the WHERE clause of the write that finishes the job, and \
+                     roll back if that write changes no row. Effects outside the database must be \
+                     idempotent."
+                        .to_owned(),
+                ),
+            ),
             Need::LockOrder => (
                 "take the locks in one order everywhere".to_owned(),
                 format!("or retry whichever transaction gets the error when {act} deadlocks"),
@@ -310,6 +321,7 @@ impl Fixes {
             None if self.is_postponed => {
                 "the scan ended before it tried fixes for this race; repeat this race alone to try them"
             }
+            None if self.is_live => "Rowlock tries no fixes for workers that never exit",
             None if self.is_interrupted => "the search for a fix was interrupted",
             None if self.is_out_of_time => {
                 "the time limit ended the search for a fix; a longer limit may find one"
@@ -377,6 +389,16 @@ mod tests {
             ..Fixes::default()
         };
         let reason = "the scan ended before it tried fixes for this race; repeat this race alone to try them";
+        assert_eq!(fixes.shortfall().as_deref(), Some(reason));
+    }
+
+    #[test]
+    fn the_live_mode_says_that_it_tries_no_fix() {
+        let fixes = Fixes {
+            is_live: true,
+            ..Fixes::default()
+        };
+        let reason = "Rowlock tries no fixes for workers that never exit";
         assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 
