@@ -82,6 +82,7 @@ impl Binder<'_> {
         let rescan = rescan.flat_map(|rescan| [&mut rescan.outer, &mut rescan.lookup]);
         for paths in rescan.chain(source.access_paths.as_deref_mut()) {
             paths.shares_descents = self.is_at_least(PostgresVersion::V17);
+            paths.skips_full_sort = self.is_at_least(PostgresVersion::V16);
         }
     }
 

@@ -452,10 +452,11 @@ impl PathList {
                 sorted.add(path);
                 continue;
             }
-            if path.scan_kind == cheapest {
+            let is_incremental = path.sorted_keys > 0 && sizes.input.settings.incremental_sort;
+            if path.scan_kind == cheapest && !(is_incremental && paths.skips_full_sort) {
                 sorted.add(path.sort(&sizes.input.settings, keys, requirements));
             }
-            if path.sorted_keys > 0 && sizes.input.settings.incremental_sort {
+            if is_incremental {
                 sorted.add(path.incremental_sort(paths, sizes, keys, requirements));
             }
         }

@@ -50,6 +50,9 @@ pub struct AccessPaths {
     cache: PathCache,
     /// Whether the values of a list share descents of a B-tree, as they do since PostgreSQL 17.
     pub(crate) shares_descents: bool,
+    /// Whether rows that are already sorted by the first keys are always sorted incrementally, as
+    /// they are since PostgreSQL 16 (`create_ordered_paths`). Before, a full sort competed with that.
+    pub(crate) skips_full_sort: bool,
 }
 
 /// The assumed number of distinct values of a sort key.

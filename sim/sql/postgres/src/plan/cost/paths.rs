@@ -105,6 +105,7 @@ pub fn build_access_paths(
         index_paths: list,
         cache: PathCache::default(),
         shares_descents: false,
+        skips_full_sort: false,
     })
 }
 
