@@ -222,9 +222,13 @@ fn findings_are_grouped_by_line_and_ranked() {
 
         error[answer]: card differs
          = DELETE /cards/{id}, twice at once: 200 and 200.
+         = for review: Rowlock cannot tell whether this is a bug, so it has tried no fix. On its own,
+           this fails the scan with exit code 6, unless you pass --fail-on violated.
 
         error[check-then-update]: users differs
          = POST /users, twice at once: 200 and 200.
+         = for review: Rowlock cannot tell whether this is a bug, so it has tried no fix. On its own,
+           this fails the scan with exit code 6, unless you pass --fail-on violated.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
         Skipped: 1 of 6 races
