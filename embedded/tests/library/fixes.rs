@@ -292,6 +292,27 @@ fn join_after(query: &str) -> String {
 }
 
 #[test]
+fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_insert_follows() {
+    let advice_for = |database, last: &str| {
+        let steps = format!(
+            "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT id, size FROM team WHERE size < 9' }},
+            {{ sql = 'UPDATE team SET size = :r.size + 1 WHERE id = :r.id' }},
+            {{ sql = '{last}' }}, {{ sql = 'COMMIT' }}"
+        );
+        advice(database, NO_RACE, &steps)
+    };
+    let insert = "INSERT INTO team VALUES (10 + :process.index, 9)";
+    let fix = "fix: add FOR UPDATE to step `r` of `w`";
+    assert_eq!(advice_for("postgres", insert), fix);
+    assert_eq!(advice_for("mysql", "SELECT 1"), fix);
+    let remedy = advice_for("mysql", insert);
+    assert!(
+        remedy.starts_with("remedy: add FOR UPDATE") && remedy.contains("a gap lock"),
+        "{remedy}"
+    );
+}
+
+#[test]
 fn a_range_lock_is_only_a_remedy_although_the_search_finds_no_deadlock() {
     let steps = join_after("SELECT size FROM team WHERE id = 2");
     assert_eq!(

@@ -294,10 +294,39 @@ impl<'a> Deriver<'a> {
         let statement = &span.check.statement;
         let clause =
             missing_lock(statement).filter(|_| locks_rows_of(statement, &span.table.name))?;
-        Some((
-            Change::Lock { clause },
-            self.edit_until_act(span, Action::Lock)?,
-        ))
+        let change = if self.may_deadlock_on_gaps(span) {
+            Change::RangeLock { clause }
+        } else {
+            Change::Lock { clause }
+        };
+        Some((change, self.edit_until_act(span, Action::Lock)?))
+    }
+
+    /// Returns whether locking the read of a span can make transactions on other values deadlock.
+    ///
+    /// At REPEATABLE READ and above, InnoDB also locks the gaps around the index entries that a
+    /// query has searched, unless the query has found its row by a unique column. Two transactions
+    /// can hold the same gap, and each then blocks the other's insert. That is possible if the lock
+    /// is meant to keep out new rows, or if the process goes on to insert into the table.
+    fn may_deadlock_on_gaps(&self, span: Span<'a>) -> bool {
+        let mut levels = self.case.processes.iter().map(|process| process.isolation);
+        let locks_gaps = self.case.database != Dialect::Postgres
+            && levels.any(|level| level >= Isolation::RepeatableRead)
+            && !self.has_found_by_key(span.check, span.table);
+        let inserts = self.history.following(span.check).iter().any(|statement| {
+            let mut writes = statement.writes().into_iter();
+            writes.any(|write| write.verb == Verb::Insert && write.table.matches(&span.table.name))
+        });
+        locks_gaps && (inserts || !span.has_stale_rows())
+    }
+
+    /// Returns whether `query` has looked up a row of `table` by a unique column, and has found it.
+    fn has_found_by_key(&self, query: &Sent<'_>, table: &Table) -> bool {
+        let is_unique = Lookup::of(&query.statement, &table.name).is_some_and(|lookup| {
+            let mut unique = self.keys.unique(table);
+            lookup.is_exact && unique.any(|column| lookup.value_of(column).is_some())
+        });
+        is_unique && query.has_rows()
     }
 
     fn lock(&self, span: Span<'a>) -> Option<(Change, Edit)> {
@@ -321,13 +350,7 @@ impl<'a> Deriver<'a> {
             || span.check.process.isolation >= Isolation::RepeatableRead;
         let applies =
             self.case.database != Dialect::Postgres && is_enough && !span.has_stale_rows();
-        let (change, edit) = applies.then(|| self.lock_check(span))??;
-        let mut levels = self.case.processes.iter().map(|process| process.isolation);
-        let locks_gaps = levels.any(|level| level >= Isolation::RepeatableRead);
-        match change {
-            Change::Lock { clause } if locks_gaps => Some((Change::RangeLock { clause }, edit)),
-            change => Some((change, edit)),
-        }
+        applies.then(|| self.lock_check(span))?
     }
 
     /// Makes the read take an exclusive lock with `FOR UPDATE` if the later statement writes the
@@ -460,15 +483,11 @@ impl<'a> Deriver<'a> {
         let Some(Outcome::Done(result)) = query.outcome else {
             return false;
         };
-        let is_unique = Lookup::of(&query.statement, &table.name).is_some_and(|lookup| {
-            let mut unique = self.keys.unique(table);
-            lookup.is_exact && unique.any(|column| lookup.value_of(column).is_some())
-        });
         let key = fold(key);
         let position = result.columns.iter().position(|c| fold(&c.name) == key);
         let returned = position.and_then(|at| result.rows.first()?.get(at));
         let found = required_value(query, table, &key).or(returned.map(ToString::to_string));
-        is_unique && query.has_rows() && found.as_deref() == Some(wanted)
+        self.has_found_by_key(query, table) && found.as_deref() == Some(wanted)
     }
 
     fn immediate(&self) -> Change {
