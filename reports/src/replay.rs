@@ -116,15 +116,16 @@ impl ReplayReport {
             return None;
         }
         // The only final query of a confirmed schedule file is that of its property.
-        let evidence = match self.replay.finals.last() {
-            Some(query) => {
-                let result = crate::shorten::one_line(&query.actual);
-                format!("its query returned {}", truncate(&result, RESULT_MAX_WIDTH))
-            }
-            None => "every step had the same result as in the saved run".to_owned(),
+        let Some(query) = self.replay.finals.last() else {
+            // Equal results do not prove a violation such as a leaked lock, which no step shows.
+            return Some(format!(
+                "every step had the same result as in the saved run, which violated `{property}`"
+            ));
         };
+        let result = crate::shorten::one_line(&query.actual);
         Some(format!(
-            "the violation of `{property}` occurred again: {evidence}"
+            "the violation of `{property}` occurred again: its query returned {}",
+            truncate(&result, RESULT_MAX_WIDTH)
         ))
     }
 
@@ -513,11 +514,9 @@ mod tests {
         assert!(text.ends_with(clause), "{text}");
         assert!(!text.contains(&report.schedule), "{text}");
         report.replay.finals.clear();
-        assert!(
-            report
-                .recurrence()
-                .unwrap()
-                .ends_with("as in the saved run")
+        assert_eq!(
+            report.recurrence().unwrap(),
+            "every step had the same result as in the saved run, which violated `once`"
         );
         report.is_for_review = true;
         assert_eq!(report.recurrence(), None);
