@@ -105,8 +105,8 @@ def test_a_schema_that_cannot_be_generated_has_a_reason_and_a_remedy(error, caus
     database, request = mock.Mock(**{"schema.side_effect": error}), Request()
     with request.guard():
         client.send({}, lambda _: recorder._schema(database, "postgres"))
-    assert request.reason.endswith(f"cannot create its tables on a database server: {cause}")
-    assert (request.remedy, failures) == (recorder._USE_SERVER, {})
+    assert f"cannot create its tables on a database server ({cause}); run the" in request.reason
+    assert failures == {}
 
 
 def test_a_library_that_looks_at_its_caller_is_no_signal_handler():

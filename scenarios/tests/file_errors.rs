@@ -196,7 +196,7 @@ fn expression_and_binding_errors_are_located_within_strings() {
             "'look.rows > 0 ; 1'",
             "x.toml:22:23: unexpected character `;` in expression\n    help: an expression such as \
              `when` is not SQL; write `step.column` for a value that an earlier step returned, as \
-             in `count.n < find.max_uses`",
+             in `count.n < find.max_uses`, and join conditions with `and` or `or`",
         ),
         (
             "'look.rows > 0'",

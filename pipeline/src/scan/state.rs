@@ -147,7 +147,11 @@ pub(crate) trait Source {
 
     /// Returns the tables of the application's models in another database.
     fn model_schema(&mut self, _target: Dialect) -> Result<Models, String> {
-        Err("the schema of the database cannot be read".to_owned())
+        Err(
+            "the scan cannot derive the tables from the application's models; run the tests on \
+             the kind of database that the races use"
+                .to_owned(),
+        )
     }
 }
 

@@ -408,7 +408,8 @@ impl PostgresHarness {
     pub(super) fn set_pool_size(&mut self, size: u8) -> Result<(), HarnessError> {
         if size > 0 && !matches!(self.ownership, Ownership::Server { .. }) {
             return Err(harness_error(
-                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`",
+                "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL, \
+                 and give no URL in `--on`",
             ));
         }
         self.pool_size = size;
@@ -436,7 +437,8 @@ impl PostgresHarness {
     async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), HarnessError> {
         let Ownership::Server { server, .. } = &self.ownership else {
             return Err(harness_error(
-                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`",
+                "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL, \
+                 and give no URL in `--on`",
             ));
         };
         let mut prepare = if self.selects_victims() {

@@ -25,8 +25,7 @@ impl Execution<'_> {
             return Ok(());
         }
         let Some((server, name)) = self.database.dbms.poolable_database() else {
-            let message =
-                "a connection pooler needs a temporary PostgreSQL server; use `--on postgres`";
+            let message = "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL";
             return Err(Halt::Error(ProxyError::Unsupported(message.to_owned())));
         };
         if case.isolation != Isolation::ReadCommitted {

@@ -521,7 +521,7 @@ fn bound(findings: &Findings<'_>) -> String {
     }
     if let count @ 1.. = findings.scan.unraced_pairs {
         let pairs = pluralize(count as u64, "pair");
-        unraced.push(format!("{pairs} of routes that share data (see above)"));
+        unraced.push(format!("{pairs} of routes that share data"));
     }
     let unraced = match unraced.join(", and ") {
         list if list.is_empty() => list,

@@ -82,7 +82,8 @@ const MAX_TOKENS: usize = 1_000;
 
 /// The help for a character that no expression can contain, such as the `@` of a MySQL variable.
 const NOT_SQL: &str = "an expression such as `when` is not SQL; write `step.column` for a value \
-    that an earlier step returned, as in `count.n < find.max_uses`";
+    that an earlier step returned, as in `count.n < find.max_uses`, and join conditions with `and` \
+    or `or`";
 
 fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
     let source = &*text.text;

@@ -104,8 +104,8 @@ struct CaseKeys {
     /// place.
     enqueue_command: Option<Vec<String>>,
     /// The length of a check of workers that never exit, in episodes. An episode adds a few jobs,
-    /// causes at most one fault, such as a long pause of a worker, and waits until the jobs are
-    /// done. The default is 200.
+    /// causes at most one fault, such as a long pause of a worker, and lets the workers handle
+    /// the jobs. Only an `at_end` property checks that they finish them. The default is 200.
     #[schemars(range(min = 1, max = 100_000_000))]
     episodes: Option<u32>,
     /// The seed for the random decisions in a check of workers that never exit. `--seed` overrides

@@ -236,8 +236,9 @@ impl Scanning {
             (false, true) => {
                 "if that address is a database, use the ORM's connection instead, which Rowlock \
                  redirects. For another kind of service, pass `--rowlock-trust-service ADDRESS` if \
-                 it does not affect the result, as is usual for a cache or for metrics, or else \
-                 `--rowlock-allow-service ADDRESS`. Every run then really calls the service, so \
+                 it does not affect the result, as is usual for logs or metrics but not for a cache \
+                 with locks or counters, or else `--rowlock-allow-service ADDRESS`. \
+                 Every run then really calls the service, so \
                  use a local fake for mail or payments"
             }
             (false, false) => {
@@ -245,7 +246,8 @@ impl Scanning {
                  For a database on localhost, you can also start the scan with its address in \
                  DATABASE_URL, and Rowlock redirects the connections. For another kind of \
                  service, pass `--trust-service ADDRESS` if it does not affect the result, as is \
-                 usual for a cache or for metrics, or else `--allow-service ADDRESS`. Every run \
+                 usual for logs or metrics but not for a cache with locks or counters, or else \
+                 `--allow-service ADDRESS`. Every run \
                  then really calls the service, so use a local fake for mail or payments"
             }
         }

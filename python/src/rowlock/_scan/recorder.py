@@ -78,11 +78,6 @@ _INTERRUPTED = "its test was interrupted"
 
 _SEND_ALONE = "also send the request in a test without threads or concurrent tasks"
 
-# The errors that `_schema` has raised, and their remedy. Only tests on SQLite get them. For
-# PostgreSQL, `rowlock` reports why `pg_dump` has failed instead.
-_schema_errors: set[str] = set()
-_USE_SERVER = "run the tests on PostgreSQL, MySQL or MariaDB"
-
 
 class Skip(Exception):
     """Raised if the current request cannot be raced.
@@ -572,9 +567,7 @@ class Request:
             except Skip as error:
                 self.skip(str(error), error.remedy)
             except ScanError as error:
-                # The text of a failure of `_schema` comes back through `rowlock`, which repeats it
-                # for later requests on the same tables without asking again.
-                self.skip(str(error), _USE_SERVER if str(error) in _schema_errors else None)
+                self.skip(str(error))
             except BaseException as error:
                 if is_interruption(error):
                     self.skip(_INTERRUPTED)
@@ -718,12 +711,10 @@ def _schema(database: Database, target: str) -> Schema:
         if is_interruption(error):
             raise
         kind = "" if isinstance(error, Skip) else f"{type(error).__name__}: "
-        reason = (
-            "the test uses SQLite, and the scan cannot create its tables on a database server: "
-            f"{kind}{text_of(error).strip()}"
-        )
-        _schema_errors.add(reason)
-        raise ScanError(reason) from None
+        raise ScanError(
+            "the test uses SQLite, and the scan cannot create its tables on a database server "
+            f"({kind}{text_of(error).strip()}); run the tests on PostgreSQL, MySQL or MariaDB"
+        ) from None
 
 
 def _digest(value: object) -> str:

@@ -246,7 +246,12 @@ impl<'a> Differences<'a> {
         if self.is_local(number) {
             return self.ignore(number);
         }
-        let text = || format!("event {} cannot be compared, because {reason}", number + 1);
+        let text = || {
+            format!(
+                "the run cannot be confirmed, since its event {} cannot be compared: {reason}",
+                number + 1
+            )
+        };
         self.uncompared.get_or_insert_with(text);
     }
 
