@@ -138,7 +138,7 @@ pub(crate) fn json_results(
 /// Free rounds are no substitute: they would hardly ever give the results of these schedules.
 fn pauses_for_foreign_keys() -> TestResult {
     let file = "cli/tests/live/foreign-keys.toml";
-    let output = rowlock(&["replay", file, "--on", "postgres", "--tries", "1"]);
+    let output = rowlock(&["replay", file, "--on", "postgres"]);
     expect_exit(&output, 0)?;
     let text = String::from_utf8_lossy(&output.stdout);
     if text.contains("3 schedules, 3 confirmed") && !text.contains("reproduced") {

@@ -252,7 +252,7 @@ fn scan_with_status(
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(status), "{text}");
-    assert!(!words.contains("when it was repeated"), "{text}");
+    assert!(!words.contains("when that order was repeated"), "{text}");
     for part in expected {
         let is_met = match part.strip_prefix('!') {
             Some(unwanted) => !words.contains(unwanted),

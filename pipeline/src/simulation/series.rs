@@ -156,7 +156,7 @@ fn has_violation(attempt: &Attempt) -> bool {
 }
 
 /// Returns the threads on which the series (batches of random episodes) of a case may run. If the
-/// programs may use the network or an ignored service, concurrent series could affect each other
+/// programs may use the network or a trusted service, concurrent series could affect each other
 /// through it, so they get a single thread.
 fn threads(case: &Case, options: &ExploreOptions) -> Threads {
     if case.setup_allows_network() || !case.setup_services().trusted.is_empty() {

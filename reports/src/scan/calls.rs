@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use rowlock_oracle::is_call;
+
 use super::Race;
 use crate::layout::pluralize;
 
@@ -92,8 +94,7 @@ pub(super) fn answers(race: &Race, answers: &[String], serial: &[String]) -> Str
 /// as in `2 routes and 1 function`. The name of a route has the form `POST /orders`, and that of a
 /// function the form `call shop.bill`.
 pub fn count_routes(names: &BTreeSet<&String>) -> String {
-    let is_function = |name: &str| name.starts_with("call ");
-    let functions = names.iter().filter(|name| is_function(name)).count();
+    let functions = names.iter().filter(|name| is_call(name)).count();
     let counts = [(names.len() - functions, "route"), (functions, "function")];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
     Vec::from_iter(counts.map(|(count, noun)| pluralize(count as u64, noun))).join(" and ")

@@ -163,7 +163,7 @@ impl Instance {
         }
         if network.is_none() {
             // Without a supervisor, the program's connections cannot be observed. So assume that it
-            // uses all of its services that are not ignored.
+            // uses all of its services that are not trusted.
             let relevant = services.iter().filter(|service| !service.is_trusted);
             relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
         }

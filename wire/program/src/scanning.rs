@@ -236,10 +236,9 @@ impl Scanning {
             (false, true) => {
                 "if that address is a database, use the ORM's connection instead, which Rowlock \
                  redirects. For another kind of service, pass `--rowlock-trust-service ADDRESS` if \
-                 it does not affect the result, as is usual for logs or metrics but not for a cache \
-                 with locks or counters, or else `--rowlock-allow-service ADDRESS`. \
-                 Every run then really calls the service, so \
-                 use a local fake for mail or payments"
+                 it does not affect the result, as is usual for logs or metrics but not for a \
+                 cache with locks or counters, or else `--rowlock-allow-service ADDRESS`. Every \
+                 run then really calls the service, so use a local fake for mail or payments"
             }
             (false, false) => {
                 "if that address is a database, use the DATABASE_URL that Rowlock sets instead. \

@@ -51,8 +51,9 @@ struct Model {
     events: Vec<Event>,
     shapes: Vec<Shape>,
     shape_indexes: HashMap<Shape, usize>,
-    /// `conflicts[a][b]`, where `a >= b`, is whether the order of two steps with the shapes `a` and
-    /// `b` can matter. The indexes refer to `shapes`.
+    /// `conflicts[a][b]`, where `a >= b`, is whether the order of two steps can matter if they have
+    /// the entries `a` and `b` of `shapes`. A [`Shape`] says which processes take part in a step,
+    /// and what the step reads and writes.
     conflicts: Vec<Vec<bool>>,
     /// For each of `shapes`, whether a step with that shape involves another process, or conflicts
     /// with a step that another process can make. If not, its position among the steps of the

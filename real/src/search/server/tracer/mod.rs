@@ -511,7 +511,8 @@ impl Tracer {
         Some(())
     }
 
-    /// Runs the remaining experiments, and returns the reads, writes and locks of the traced run.
+    /// Runs each writing statement of the traced run alone, to see which rows it changes and locks.
+    /// Returns the reads, writes and locks of that run, including those found while it was running.
     /// The database must have been reset to its initial state.
     pub(super) fn conclude(
         mut self,
