@@ -160,7 +160,9 @@ impl RaceSpec {
                 group: if is_pair {
                     Arc::clone(&label)
                 } else {
-                    "request".into()
+                    // The simulator labels the copies of a group with its name and a number, which
+                    // must give `label` again.
+                    self.race.basis.noun().into()
                 },
                 label,
                 sessions: 1,

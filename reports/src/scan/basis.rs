@@ -122,7 +122,7 @@ impl Basis {
 
     /// Returns `call` if both sides of the race are direct calls of functions, and otherwise
     /// `request`.
-    pub(super) fn noun(&self) -> &'static str {
+    pub fn noun(&self) -> &'static str {
         match self.is_call {
             [true, true] => "call",
             _ => "request",
