@@ -124,6 +124,21 @@ fn every_guide_is_in_the_index_and_the_book() {
     report(&problems);
 }
 
+/// The tests of the examples recognize a block only by fences that have lines of their own, so they
+/// would silently skip a block that has been wrapped like a paragraph.
+#[test]
+fn every_code_fence_has_its_own_line() {
+    let mut problems = Vec::new();
+    for file in with_extension("md") {
+        for (number, line) in (1..).zip(read(&file).lines()) {
+            if line.contains("```") && line.trim().contains(' ') {
+                problems.push(format!("{}:{number}: text beside a fence", file.display()));
+            }
+        }
+    }
+    report(&problems);
+}
+
 #[test]
 fn paths_in_documents_exist() {
     const FOLDERS: [&str; 14] = [
