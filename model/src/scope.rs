@@ -286,7 +286,8 @@ impl Scope {
         if let Some(level) = self.delays {
             let longest = duration_text(bounds.max_delay_ms);
             clauses.push(match (level.count, level.is_exhaustive) {
-                (0, true) => "any order of replies".to_owned(),
+                // The limit may be the reason why no delay adds a run, as with a longer lease.
+                (0, true) => format!("any order of replies, but no pause longer than {longest}"),
                 (0, false) => "no delays".to_owned(),
                 (_, true) => format!("any delays of up to {longest}"),
                 (count, false) => {
@@ -451,6 +452,20 @@ mod tests {
             let text = scope.to_string();
             assert!(text.contains("threads of programs not explored"), "{text}");
             assert_eq!(text.contains("2 sleeps per process"), has_sleep, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_longest_pause_is_stated_unless_delays_are_excluded() {
+        for (count, is_exhaustive) in [(0, true), (1, true), (1, false)] {
+            let mut scope = bounded();
+            scope.bounds.max_delay_ms = 10_000;
+            scope.delays = Some(DelayLevel {
+                count,
+                is_exhaustive,
+                omits_pauses: false,
+            });
+            assert!(scope.to_string().contains(" 10 s;"), "{scope}");
         }
     }
 
