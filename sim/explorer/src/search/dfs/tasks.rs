@@ -253,7 +253,7 @@ impl Search<'_> {
         let counts = self.global.counters;
         let mut replay_all = || {
             let mut is_faithful = true;
-            for path in std::iter::once(&Path::new()).chain(paths) {
+            for path in std::iter::once(&Path::default()).chain(paths) {
                 match self.replay(path)? {
                     Replayed::Completed => self.try_steps(),
                     other => {

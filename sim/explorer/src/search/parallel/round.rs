@@ -24,7 +24,10 @@ pub(crate) struct Step {
 }
 
 /// A path from the initial state.
-pub(crate) type Path = Vec<Step>;
+///
+/// Its copies share their steps. A deep search can fill the permitted memory with the paths that it
+/// publishes, and the memory limit is not checked while they are passed to the next round.
+pub(crate) type Path = Arc<[Step]>;
 
 /// A part of the search.
 #[derive(Debug)]
@@ -245,7 +248,7 @@ impl Round {
         let mut all = lock(&self.discoveries);
         all.sort_by_key(|(by, _)| *by);
         let others = all.iter().filter(|(by, _)| Some(*by) != member);
-        others.map(|(_, path)| path.clone()).collect()
+        others.map(|(_, path)| Arc::clone(path)).collect()
     }
 
     /// Records that a thread has taken more transitions, and is now at `depth`.
@@ -263,5 +266,22 @@ impl Round {
             executions: 0,
             memory_bytes: self.visited.bytes().max(self.memory_bytes.load(Relaxed)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_the_published_paths_does_not_copy_their_steps() {
+        let path = Path::from([Step {
+            choice: Choice::Advance(1),
+            merged: Vec::new(),
+        }]);
+        let steps = path.as_ptr();
+        let round = Round::new(Vec::new());
+        round.publish(round.next_member(), path);
+        assert_eq!(round.discoveries_except(None)[0].as_ptr(), steps);
     }
 }
