@@ -152,6 +152,7 @@ fn every_search_mode_respects_its_limits() {
     }
     let (text, code) = run(&["check", scenario, "--random=1", "--max-depth=2"]);
     assert_eq!(code, Some(3), "{text}");
+    assert!(text.contains("`bounds.rounds`"), "{text}");
     let (text, _) = run(&["check", scenario, "--random=3", "--max-states=10"]);
     assert!(
         text.contains("no coverage estimate") && !text.contains("Chao1"),

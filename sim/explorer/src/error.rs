@@ -112,3 +112,14 @@ impl ExploreError {
         }
     }
 }
+
+/// Returns the reason for the verdict `incomplete` if a run has taken more than `steps` steps.
+///
+/// The usual cause is a loop that never repeats a state, such as the retry of a transaction that
+/// inserts a generated key. A higher limit would then only cost time and memory.
+pub(crate) fn describe_depth_limit(steps: u32) -> String {
+    format!(
+        "depth limit of {steps} steps (if a process retries or repeats without end, limit its \
+         attempts, as with `bounds.rounds` in a scenario)"
+    )
+}

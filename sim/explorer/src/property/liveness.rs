@@ -19,7 +19,7 @@ use rustc_hash::FxHashMap;
 
 use super::overtime::{OvertimeSearch, Prospect};
 use super::starvation::{self, StarvationKind};
-use crate::error::ExploreError;
+use crate::error::{ExploreError, describe_depth_limit};
 use crate::progress::{OnProgress, Progress};
 use crate::state::choices::is_fault;
 use crate::state::global::{GlobalState, PathAbort};
@@ -225,7 +225,7 @@ impl<'a> LivenessChecker<'a> {
                 return Ok(Some(format!("limit of {} states", self.states.len())));
             }
             if path.len() as u64 > u64::from(self.depth_max) {
-                return Ok(Some(format!("depth limit of {} steps", self.depth_max)));
+                return Ok(Some(describe_depth_limit(self.depth_max)));
             }
             if self.transitions.is_multiple_of(REPORT_EVERY) {
                 let bytes = self.states.len() as u64 * 120 + self.transitions * 32;

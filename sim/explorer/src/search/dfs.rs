@@ -12,7 +12,7 @@ use rowlock_model::verdict::{Limits, Unsupported};
 
 use self::tasks::Member;
 use super::outcomes::OutcomeSet;
-use crate::error::ExploreError;
+use crate::error::{ExploreError, describe_depth_limit};
 use crate::progress::{OnProgress, Progress};
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::reduce::{Reducer, Restart, SleepEntry};
@@ -598,7 +598,7 @@ impl<'a> Search<'a> {
                 format!("{states} states, enough after a violation")
             });
         } else if self.stack.len() as u64 > u64::from(self.limits.depth) {
-            self.result.stopped = Some(format!("depth limit of {} steps", self.limits.depth));
+            self.result.stopped = Some(describe_depth_limit(self.limits.depth));
         } else if states.is_multiple_of(REPORT_EVERY) && self.bytes() > self.limits.memory_bytes {
             self.result.stopped = Some(format!(
                 "memory limit of {} bytes",

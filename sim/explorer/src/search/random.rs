@@ -7,7 +7,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
 use super::sample_coverage::Coverage;
-use crate::error::ExploreError;
+use crate::error::{ExploreError, describe_depth_limit};
 use crate::explorer::ActiveExploration;
 use crate::progress::{OnProgress, Progress};
 use crate::property::check::PropertyChecker;
@@ -301,7 +301,7 @@ impl<'a> Sampler<'a> {
                 }
             }
             if path.len() as u64 > u64::from(self.depth_max) {
-                self.result.stopped = Some(format!("depth limit of {} steps", self.depth_max));
+                self.result.stopped = Some(describe_depth_limit(self.depth_max));
                 return Ok(());
             }
         }
