@@ -184,6 +184,12 @@ fn fixes(database: &str, check: &str, steps: &str) -> Fixes {
 
 /// Like [`fixes`], with `more` statements at the end of the setup.
 fn fixes_with(database: &str, more: &str, check: &str, steps: &str) -> Fixes {
+    let workers = format!("{{ name = 'w', count = 2, step = [{steps}] }}");
+    fixes_for_processes(database, more, check, &workers)
+}
+
+/// Like [`fixes_with`], for any processes, which are given as inline TOML tables.
+fn fixes_for_processes(database: &str, more: &str, check: &str, processes: &str) -> Fixes {
     let text = format!(
         r#"title = "t"
         databases = ["{database}"]
@@ -191,7 +197,7 @@ fn fixes_with(database: &str, more: &str, check: &str, steps: &str) -> Fixes {
         CREATE TABLE member (team_id int, name varchar(9));
         INSERT INTO team VALUES (1, 0), (2, 0); {more}"""
         {check}
-        process = [{{ name = "w", count = 2, step = [{steps}] }}]"#
+        process = [{processes}]"#
     );
     let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
     let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
@@ -310,6 +316,21 @@ fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_insert_follow
         remedy.starts_with("remedy: add FOR UPDATE") && remedy.contains("a gap lock"),
         "{remedy}"
     );
+}
+
+#[test]
+fn both_sides_are_locked_if_only_one_of_them_locks_a_range() {
+    let processes = format!(
+        "{{ name = 'a', step = [{{ sql = 'BEGIN' }}, {INCREMENT}, {{ sql = 'COMMIT' }}] }},
+        {{ name = 'b', step = [{{ sql = 'BEGIN' }},
+            {{ name = 'r', sql = 'SELECT id, size FROM team WHERE id < 2' }},
+            {{ sql = 'UPDATE team SET size = :r.size + 1 WHERE id = :r.id' }},
+            {{ sql = 'INSERT INTO team VALUES (10, 9)' }}, {{ sql = 'COMMIT' }}] }}"
+    );
+    let found = words(&fixes_for_processes("mysql", "", NO_RACE, &processes));
+    for part in ["remedy: add FOR UPDATE", "`read` of `a`", "`r` of `b`"] {
+        assert!(found.contains(part), "{found}");
+    }
 }
 
 #[test]

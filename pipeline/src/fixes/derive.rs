@@ -56,6 +56,20 @@ fn required_value(sent: &Sent<'_>, table: &Table, column: &str) -> Option<String
     Some(text.trim_matches('\'').to_owned())
 }
 
+/// Returns the change that describes the edits of two statements, or `None` if the edits differ. A
+/// locking clause that locks a range in either statement is a range lock as a whole.
+fn common_change(first: &Change, second: Change) -> Option<Change> {
+    match (first, &second) {
+        (Change::Lock { clause }, Change::RangeLock { clause: other })
+        | (Change::RangeLock { clause }, Change::Lock { clause: other }) => {
+            (clause == other).then(|| Change::RangeLock {
+                clause: clause.clone(),
+            })
+        }
+        _ => (*first == second).then_some(second),
+    }
+}
+
 /// A function that derives one kind of fix for a read and the write that relies on it. It returns
 /// the description of the fix and the edit that applies it, or `None` if this kind does not apply.
 type Rule<'a> = fn(&Deriver<'a>, Span<'a>) -> Option<(Change, Edit)>;
@@ -205,15 +219,16 @@ impl<'a> Deriver<'a> {
     /// `rivals` (the reads and writes of the other process) for which the rule derives the same
     /// change. Returns `None` if the rule applies to none of `spans`.
     fn apply(&self, rule: Rule<'a>, spans: &[Span<'a>], rivals: &[Span<'a>]) -> Option<Candidate> {
-        let (change, _) = spans.iter().find_map(|span| rule(self, *span))?;
-        let all = spans
-            .iter()
-            .chain(rivals)
-            .filter_map(|span| rule(self, *span));
-        let edits = all
-            .filter(|(derived, _)| *derived == change)
-            .map(|(_, edit)| edit);
-        Some(self.candidate(change.clone(), edits))
+        let (mut change, _) = spans.iter().find_map(|span| rule(self, *span))?;
+        let all = spans.iter().chain(rivals);
+        let mut edits = Vec::new();
+        for (derived, edit) in all.filter_map(|span| rule(self, *span)) {
+            if let Some(common) = common_change(&change, derived) {
+                change = common;
+                edits.push(edit);
+            }
+        }
+        Some(self.candidate(change, edits.into_iter()))
     }
 
     /// Creates a candidate from `change` and its edits. If several edits apply to the same
