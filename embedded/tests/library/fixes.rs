@@ -334,6 +334,22 @@ fn both_sides_are_locked_if_only_one_of_them_locks_a_range() {
 }
 
 #[test]
+fn a_lock_on_a_row_that_was_found_by_a_whole_composite_key_is_no_range_lock() {
+    let stock = "CREATE TABLE stock (shop int, item int, n int, PRIMARY KEY (shop, item));
+        INSERT INTO stock VALUES (1, 2, 0)";
+    for (condition, label) in [("shop = 1 AND item = 2", "fix"), ("shop = 1", "remedy")] {
+        let steps = format!(
+            "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT n FROM stock WHERE {condition}' }},
+            {{ sql = 'UPDATE stock SET n = :r.n + 1 WHERE shop = 1 AND item = 2' }},
+            {{ sql = 'INSERT INTO stock VALUES (5, :process.index, 0)' }}, {{ sql = 'COMMIT' }}"
+        );
+        let found = words(&fixes_with("mysql", stock, NO_RACE, &steps));
+        let expected = format!("{label}: add FOR UPDATE");
+        assert!(found.starts_with(&expected), "{found}");
+    }
+}
+
+#[test]
 fn a_range_lock_is_only_a_remedy_although_the_search_finds_no_deadlock() {
     let steps = join_after("SELECT size FROM team WHERE id = 2");
     assert_eq!(

@@ -320,7 +320,7 @@ impl<'a> Deriver<'a> {
     /// Returns whether locking the read of a span can make transactions on other values deadlock.
     ///
     /// At REPEATABLE READ and above, InnoDB also locks the gaps around the index entries that a
-    /// query has searched, unless the query has found its row by a unique column. Two transactions
+    /// query has searched, unless the query has found its row by a unique key. Two transactions
     /// can hold the same gap, and each then blocks the other's insert. That is possible if the lock
     /// is meant to keep out new rows, or if the process goes on to insert into the table.
     fn may_deadlock_on_gaps(&self, span: Span<'a>) -> bool {
@@ -335,11 +335,12 @@ impl<'a> Deriver<'a> {
         locks_gaps && (inserts || !span.has_stale_rows())
     }
 
-    /// Returns whether `query` has looked up a row of `table` by a unique column, and has found it.
+    /// Returns whether `query` has looked up a row of `table` by a unique key, and has found it.
     fn has_found_by_key(&self, query: &Sent<'_>, table: &Table) -> bool {
         let is_unique = Lookup::of(&query.statement, &table.name).is_some_and(|lookup| {
-            let mut unique = self.keys.unique(table);
-            lookup.is_exact && unique.any(|column| lookup.value_of(column).is_some())
+            let mut unique = self.keys.unique_keys(table);
+            let is_given = |column: &String| lookup.value_of(column).is_some();
+            lookup.is_exact && unique.any(|key| key.iter().all(is_given))
         });
         is_unique && query.has_rows()
     }
@@ -491,7 +492,7 @@ impl<'a> Deriver<'a> {
         is_parent.then(|| self.lock_check(earlier))?
     }
 
-    /// Returns whether `query` has looked up a row of `table` by a unique column, and has found the
+    /// Returns whether `query` has looked up a row of `table` by a unique key, and has found the
     /// row whose column `key` has the value `wanted`. A lookup by other columns does not count,
     /// because it would lock a range on InnoDB.
     fn fetches_row(&self, query: &Sent<'_>, table: &Table, key: &str, wanted: &str) -> bool {

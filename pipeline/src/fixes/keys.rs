@@ -1,15 +1,16 @@
 //! The keys of the tables, from the catalog of the server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::sql_text::{fold, is_named};
 use rowlock_model::{Dialect, Row, Value};
 use rowlock_oracle::Table;
 
-/// Lists the table and the column of each constraint on one column, with the table and the column that a
-/// foreign key refers to. Primary keys come first.
+/// Lists each key on one column, with its table, its column, the table and the column that it refers
+/// to if it is a foreign key, and its name. Primary keys come first.
 const POSTGRES: &str = "
-SELECT t.relname::text, a.attname::text, p.relname::text, k.attname::text
+SELECT t.relname::text, a.attname::text, p.relname::text, k.attname::text, c.conname::text
 FROM pg_catalog.pg_constraint c
     JOIN pg_catalog.pg_class t ON t.oid = c.conrelid
     JOIN pg_catalog.pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = c.conkey[1]
@@ -18,20 +19,21 @@ FROM pg_catalog.pg_constraint c
 WHERE c.contype IN ('p', 'u', 'f') AND cardinality(c.conkey) = 1
 ORDER BY c.contype <> 'p', 1, 2, 3";
 
-/// Like [`POSTGRES`].
+/// Like [`POSTGRES`], but also has a row for each column of a composite key. InnoDB locks no gap for
+/// a row that is found by all columns of a unique key (MySQL manual, "InnoDB Locking").
 const MYSQL: &str = "
-SELECT table_name, min(column_name), min(referenced_table_name), min(referenced_column_name)
+SELECT table_name, column_name, referenced_table_name, referenced_column_name, constraint_name
 FROM information_schema.key_column_usage WHERE table_schema = database()
-GROUP BY table_name, constraint_name HAVING count(*) = 1
 ORDER BY constraint_name <> 'PRIMARY', 1, 2, 3";
 
 /// The folded names of a table and of its column.
 type Column = (String, String);
 
-/// The unique columns and the foreign keys of a database.
+/// The unique keys and the foreign keys of a database.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    unique: Vec<Column>,
+    /// The folded names of the table and of the columns of each unique key.
+    unique: Vec<(String, Vec<String>)>,
     foreign: Vec<(Column, Column)>,
 }
 
@@ -49,28 +51,48 @@ impl Keys {
             Dialect::MySql | Dialect::MariaDb => query(MYSQL),
             Dialect::Sqlite => None,
         };
+        let rows = rows.unwrap_or_default();
+        let name = |row: &Row, at: usize| match row.get(at)? {
+            Value::Bytes(bytes) => Some(fold(&String::from_utf8_lossy(bytes))),
+            value => value.as_str().map(fold),
+        };
+        // On MySQL, a unique key and a foreign key of one table can have the same name.
+        let identity = |row: &Row| [0, 2, 4].map(|at| name(row, at));
+        let mut columns_of: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for row in &rows {
+            let columns = columns_of.entry(identity(row)).or_default();
+            columns.extend(name(row, 1));
+        }
         let mut keys = Keys::default();
-        for row in rows.unwrap_or_default() {
-            let name = |at: usize| match row.get(at)? {
-                Value::Bytes(bytes) => Some(fold(&String::from_utf8_lossy(bytes))),
-                value => value.as_str().map(fold),
+        for row in &rows {
+            let Some((table, columns)) = name(row, 0).zip(columns_of.remove(&identity(row))) else {
+                continue;
             };
-            match (name(0).zip(name(1)), name(2).zip(name(3))) {
-                (Some(own), Some(parent)) => keys.foreign.push((own, parent)),
-                (own, _) => keys.unique.extend(own),
+            match (name(row, 2).zip(name(row, 3)), &columns[..]) {
+                (None, _) => keys.unique.push((table, columns)),
+                (Some(parent), [column]) => keys.foreign.push(((table, column.clone()), parent)),
+                // A fix finds a parent row by a single column.
+                (Some(_), _) => {}
             }
         }
         keys
     }
 
+    /// Iterates over the unique keys of `table`, starting with the primary key. Each is a list of
+    /// case-folded column names. Composite keys are included only on MySQL and MariaDB.
+    pub(super) fn unique_keys(&self, table: &Table) -> impl Iterator<Item = &[String]> {
+        let keys = self.unique.iter();
+        keys.filter(|(name, _)| is_named(&table.name, name))
+            .map(|(_, columns)| &columns[..])
+    }
+
     /// Iterates over the case-folded names of the columns of `table` that are unique on their own,
     /// starting with the primary key.
     pub(super) fn unique<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a str> {
-        let own = self
-            .unique
-            .iter()
-            .filter(|key| is_named(&table.name, &key.0));
-        own.map(|key| &*key.1)
+        self.unique_keys(table).filter_map(|key| match key {
+            [column] => Some(column.as_str()),
+            _ => None,
+        })
     }
 
     /// Returns whether `child` has a foreign key to another table `parent`.
