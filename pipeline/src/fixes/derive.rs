@@ -22,7 +22,7 @@ use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
-use super::statement::{is_row_query, literal, locks_rows_of, missing_lock, quote, with_order};
+use super::statement::{is_row_query, locks_rows_of, missing_lock, quote, with_order};
 
 /// A read (`check`), and the later statement of the same process that relies on its result (`act`).
 /// A fix must protect the interval between them.
@@ -46,14 +46,6 @@ impl Span<'_> {
     fn has_stale_rows(self) -> bool {
         !self.is_phantom() && self.check.has_rows() && is_row_query(&self.check.statement)
     }
-}
-
-/// Returns the value that the condition of `sent` requires for `column` of `table`, as text without
-/// quotes. For example, it is `7` for `WHERE team_id = ?` with the argument 7.
-fn required_value(sent: &Sent<'_>, table: &Table, column: &str) -> Option<String> {
-    let value = Lookup::of(&sent.statement, &table.name)?.value_of(column)?;
-    let text = literal(&sent.statement, value, sent.args);
-    Some(text.trim_matches('\'').to_owned())
 }
 
 /// Returns the change that describes the edits of two statements, or `None` if the edits differ. A
@@ -482,7 +474,7 @@ impl<'a> Deriver<'a> {
                 && statement.table_position().is_some()
                 && statement.locking_clause().is_none()
         })?;
-        let wanted = required_value(check, span.table, &column)?;
+        let wanted = check.required_value(&span.table.name, &column)?;
         let is_parent = first.event < check.event && self.fetches_row(first, parent, key, &wanted);
         let earlier = Span {
             check: first,
@@ -502,7 +494,8 @@ impl<'a> Deriver<'a> {
         let key = fold(key);
         let position = result.columns.iter().position(|c| fold(&c.name) == key);
         let returned = position.and_then(|at| result.rows.first()?.get(at));
-        let found = required_value(query, table, &key).or(returned.map(ToString::to_string));
+        let required = query.required_value(&table.name, &key);
+        let found = required.or(returned.map(ToString::to_string));
         self.has_found_by_key(query, table) && found.as_deref() == Some(wanted)
     }
 

@@ -16,7 +16,8 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, Step};
 
 use super::edit::Site;
-use super::lookup::mentions;
+use super::lookup::{Lookup, mentions};
+use super::statement::literal;
 
 /// A statement that a script or a program has sent.
 pub(super) struct Sent<'a> {
@@ -54,6 +55,14 @@ impl<'a> Sent<'a> {
     pub(super) fn has_rows(&self) -> bool {
         matches!(self.outcome, Some(Outcome::Done(result))
             if result.affected > 0 || !result.rows.is_empty())
+    }
+
+    /// Returns the value that the statement's condition requires for `column` of `table`, as text
+    /// without quotes. For example, it is `7` for `WHERE team_id = ?` with the argument 7.
+    pub(super) fn required_value(&self, table: &str, column: &str) -> Option<String> {
+        let value = Lookup::of(&self.statement, table)?.value_of(column)?;
+        let text = literal(&self.statement, value, self.args);
+        Some(text.trim_matches('\'').to_owned())
     }
 }
 

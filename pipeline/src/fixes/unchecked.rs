@@ -10,9 +10,8 @@ use rowlock_reports::blame::has_check;
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
 use super::history::{History, Sent};
-use super::lookup::Lookup;
 use super::migration::{Migration, names_any};
-use super::statement::{is_row_query, literal};
+use super::statement::is_row_query;
 
 /// Returns the unverified advice for a violation. It concerns the migration or the expired lease if
 /// one is involved, and otherwise the first pair of blamed statements: the stale read (`check`) and
@@ -93,13 +92,9 @@ fn writes_checked_row(check: &Sent<'_>, act: &Sent<'_>, changed: &Change) -> boo
     let has_one_row = is_row_query(&check.statement)
         && matches!(check.outcome, Some(Outcome::Done(result)) if result.rows.len() == 1);
     let mut writes = act.statement.writes().into_iter();
-    let Some(lookup) = Lookup::of(&act.statement, &changed.table) else {
-        return false;
-    };
     let is_required = |(column, value): &(String, String)| {
-        let required = lookup.value_of(&fold(column));
-        let required = required.map(|at| literal(&act.statement, at, act.args));
-        required.is_some_and(|constant| constant.trim_matches('\'') == value.trim_matches('\''))
+        let required = act.required_value(&changed.table, &fold(column));
+        required.is_some_and(|constant| constant == value.trim_matches('\''))
     };
     has_one_row
         && writes.any(|write| write.table.matches(&changed.table))
