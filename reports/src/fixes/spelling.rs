@@ -190,8 +190,10 @@ pub(super) fn duplicate(orm: Orm) -> String {
 /// Returns one line on how to keep rows locked from a query until the write that relies on it.
 pub(super) fn locked_rows(orm: Orm) -> String {
     let spelling = spelling(orm);
+    // Django silently drops the lock from `count()` and `aggregate()`, and PostgreSQL rejects it.
     format!(
-        "{}: load the rows with {}, and run the query and the write in {}",
+        "{}: load the rows themselves, not their count or sum, with {}, and run the query and the \
+         write in {}",
         spelling.name,
         spelling.lock_code(false),
         spelling.transaction

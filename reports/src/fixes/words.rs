@@ -341,8 +341,8 @@ mod tests {
 
     #[test]
     fn advice_to_keep_rows_names_the_lock_of_a_known_orm() {
-        let django = "Django: load the rows with .select_for_update(), and run the query and the \
-                      write in transaction.atomic()";
+        let django = "Django: load the rows themselves, not their count or sum, with \
+                      .select_for_update(), and run the query and the write in transaction.atomic()";
         for (need, orm, expected) in [
             (Need::KeepRows, Some(Orm::Django), Some(django)),
             (Need::KeepOtherRows, Some(Orm::Django), Some(django)),
