@@ -95,7 +95,12 @@ def test_the_exception_of_a_signal_handler_passes_through_the_client(time_out, i
 
 
 @pytest.mark.parametrize(
-    "error, cause", [(recorder.Skip("no model"), "no model"), (KeyError(1), "KeyError: 1")]
+    "error, cause",
+    [
+        (recorder.Skip("no model"), "no model"),
+        (KeyError(1), "KeyError: 1"),
+        (ValueError("no type\n[parameters: 'secret']"), "ValueError: no type"),
+    ],
 )
 def test_a_schema_that_cannot_be_generated_has_a_reason_and_a_remedy(error, cause):
     # `rowlock` asks for the schema, and replies with the error that it gets as the answer.

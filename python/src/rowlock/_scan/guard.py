@@ -103,7 +103,7 @@ def contain(error: BaseException) -> bool:
         if entry.tb_frame.f_code.co_filename.startswith(_PACKAGE):
             place = _place(entry)
         entry = entry.tb_next
-    failures.setdefault(Failure(type(error).__name__, place), _message(error))
+    failures.setdefault(Failure(type(error).__name__, place), message_of(error))
     return True
 
 
@@ -166,7 +166,7 @@ def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
     return any(each is caller for each in arguments)
 
 
-def _message(error: BaseException) -> str:
+def message_of(error: BaseException) -> str:
     """Returns the first line of an exception's message.
 
     In the later lines, SQLAlchemy lists the parameters of a statement, which may be secrets.

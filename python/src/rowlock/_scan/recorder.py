@@ -48,7 +48,7 @@ from rowlock._scan import locks, paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
 from rowlock._scan.edits import Edits
-from rowlock._scan.guard import failures, guard, is_interruption, text_of
+from rowlock._scan.guard import failures, guard, is_interruption, message_of, text_of
 from rowlock._scan.paused import PausedFork, Response
 
 if TYPE_CHECKING:
@@ -713,7 +713,7 @@ def _schema(database: Database, target: str) -> Schema:
         kind = "" if isinstance(error, Skip) else f"{type(error).__name__}: "
         raise ScanError(
             "the test uses SQLite, and the scan cannot create its tables on a database server "
-            f"({kind}{text_of(error).strip()}); run the tests on PostgreSQL, MySQL or MariaDB"
+            f"({kind}{message_of(error)}); run the tests on PostgreSQL, MySQL or MariaDB"
         ) from None
 
 
