@@ -69,7 +69,7 @@ pub enum BlameKind {
 /// One of the two statements of a [`Blame`], with its location in the source code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlamedStatement {
-    /// The index in the schedule of the event that sent it.
+    /// The index of the event that sent this statement, in the schedule of the violating run.
     pub event: usize,
     /// The table that the statement concerns, if it is known. For a read that went stale, this is
     /// the table that the other process changed.
@@ -90,7 +90,8 @@ pub struct BlamedStatement {
     /// `spend@3fa2c1`. It consists of the name of the function that sends the statement (or the SQL
     /// command, if the source is unknown) and a checksum.
     pub signature: String,
-    /// Its command. For a statement that writes inside `WITH`, this is the command of the first write.
+    /// The statement's SQL command, such as `UPDATE`. For a statement that writes inside `WITH`,
+    /// this is the command of the first write.
     pub verb: Verb,
 }
 
@@ -228,9 +229,11 @@ pub struct WrongRows {
     /// The columns whose values differ. There are none if only the number of rows does. The other
     /// columns can still have different generated values, such as times.
     pub differing: Vec<String>,
-    /// The rows concerned at the end of the concurrent run, each with one SQL literal for each column.
+    /// The rows that either run has changed, as they are at the end of the concurrent run. Each has
+    /// one SQL literal for each column.
     pub concurrent: Vec<Vec<String>>,
-    /// The rows concerned at the end of the serial run, in the same form.
+    /// The rows that either run has changed, as they are at the end of the serial run. Each has one
+    /// SQL literal for each column.
     pub serial: Vec<Vec<String>>,
     /// Whether `concurrent` or `serial` has been truncated, because there are too many rows to
     /// show.

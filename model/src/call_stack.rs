@@ -27,7 +27,8 @@ pub struct StackFrame {
     pub line: u32,
     /// The name of the function, if it has one.
     pub function: Option<String>,
-    /// The lines around it with their numbers, in ascending order. Empty if the file cannot be read.
+    /// The source lines around the call, with their numbers, in ascending order. Empty if the file
+    /// cannot be read.
     pub excerpt: Vec<(u32, String)>,
     /// The ORM through which this line reached the driver. Only the innermost frame can have one.
     pub orm: Option<Orm>,

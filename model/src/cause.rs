@@ -205,7 +205,7 @@ pub enum Fact {
     Unmatched {
         /// The step of the statement.
         step: usize,
-        /// The change.
+        /// The write after which the row no longer satisfied the statement's condition.
         change: Change,
     },
     /// The update of this step matched a row, changed no value, and reported no affected rows.
@@ -215,7 +215,8 @@ pub enum Fact {
     Reused {
         /// The step that read the old row.
         read: usize,
-        /// The deletion of the old row, the insertion of the new one, and the change to that.
+        /// The deletion of the old row, the insertion of the new one, and the change to the new
+        /// row.
         changes: [Change; 3],
     },
     /// The referential action of a foreign key, such as `ON DELETE CASCADE`, changed a row.
@@ -279,7 +280,7 @@ pub enum UpgradeObstacle {
     OpenConnection,
 }
 
-/// What became of the lock of a [`Fact::Held`].
+/// What later happened to a lock that a session held ([`Fact::Held`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockFate {
     /// It is still held at the end of the run.
@@ -323,7 +324,7 @@ pub enum ChangeKind {
 }
 
 impl Fact {
-    /// Returns the steps that the fact mentions.
+    /// Returns the steps that this fact mentions, as indexes of events in the run's schedule.
     pub fn steps(&self) -> Vec<usize> {
         match self {
             Fact::Missed {

@@ -65,7 +65,8 @@ impl FindingKind {
         FindingKind::Error,
     ];
 
-    /// Returns its name, its headline, and whether it is a violation.
+    /// Returns this kind's name in JSON and baseline files, its headline in reports, and whether it
+    /// is a definite bug as opposed to a difference that the user must review.
     const fn traits(self) -> (&'static str, &'static str, bool) {
         match self {
             FindingKind::Twice => ("twice", "Done twice", true),
@@ -90,17 +91,19 @@ impl FindingKind {
         }
     }
 
-    /// Returns its name in a baseline and in JSON, such as `twice`.
+    /// Returns the name of this kind in JSON output and in baseline files, which list accepted
+    /// findings. An example is `twice`.
     pub const fn name(self) -> &'static str {
         self.traits().0
     }
 
-    /// Returns the words that introduce it in a report, such as `Done twice`.
+    /// Returns the words that introduce a finding of this kind in a report, such as `Done twice`.
     pub const fn headline(self) -> &'static str {
         self.traits().1
     }
 
-    /// Returns whether its verdict is `violated`. Otherwise it is `review`.
+    /// Returns whether a finding of this kind is a definite bug, with the verdict `violated`.
+    /// Otherwise the verdict is `review`, which asks the user to decide whether it matters.
     pub const fn is_violation(self) -> bool {
         self.traits().2
     }
@@ -160,7 +163,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Returns the name of its table, if it is a table or a column.
+    /// Returns the name of the affected table, if this subject is a table or one of its columns.
     pub fn table(&self) -> Option<&Arc<str>> {
         match self {
             Subject::Table(table) | Subject::Column(table, _) => Some(table),
@@ -205,7 +208,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Creates a finding without subjects.
+    /// Creates a finding of this kind that names no affected tables, columns or other subjects.
     pub fn of(kind: FindingKind) -> Finding {
         Finding {
             kind,
@@ -226,7 +229,7 @@ impl Finding {
         self.subjects.contains(subject) || table.is_some_and(|t| self.subjects.contains(&t))
     }
 
-    /// Returns the names of the tables among its subjects, in alphabetical order.
+    /// Returns the names of the tables that this finding affects, in alphabetical order.
     pub fn tables(&self) -> Vec<Arc<str>> {
         let tables = self.subjects.iter().filter_map(Subject::table).cloned();
         Vec::from_iter(BTreeSet::from_iter(tables))

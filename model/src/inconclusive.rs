@@ -18,7 +18,7 @@ pub enum IncompleteReason {
     At {
         /// What ended the search.
         cause: Box<IncompleteReason>,
-        /// How far it had come.
+        /// How far the search had come when it ended.
         stage: SearchStage,
     },
     /// Some runs of an external program could not be followed to their end, or the program never
@@ -36,7 +36,8 @@ pub enum IncompleteReason {
         /// The random seed from which the episodes were generated.
         seed: u64,
     },
-    /// The guarantee `can finish` was neither proved nor refuted.
+    /// The built-in check `can finish` was neither proved nor refuted, because in some runs,
+    /// processes keep sleeping or waiting however much time passes.
     Undecided,
     /// The search stopped at a violation, so there may be others.
     AtViolation,
@@ -73,14 +74,14 @@ pub enum SearchStage {
 }
 
 impl IncompleteReason {
-    /// Adds the stage at which the search ended.
+    /// Wraps this reason in `At`, to record how far the search had come when it ended.
     #[must_use]
     pub fn at(self, stage: SearchStage) -> IncompleteReason {
         let cause = Box::new(self);
         IncompleteReason::At { cause, stage }
     }
 
-    /// Returns the reason without the stages.
+    /// Returns what ended the search, without the `At` wrappers that say how far it had come.
     pub fn cause(&self) -> &IncompleteReason {
         match self {
             IncompleteReason::At { cause, .. } => cause.cause(),
@@ -128,7 +129,8 @@ impl fmt::Display for IncompleteReason {
 }
 
 impl SearchStage {
-    /// Writes the clause that follows the cause, with its leading punctuation.
+    /// Writes how far the search had come, as a clause to append to the reason why it ended. The
+    /// clause includes its leading punctuation, as in `; no violation with up to 2 preemptions`.
     fn write_clause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SearchStage::AfterPreemptions(0) => {
@@ -165,14 +167,16 @@ pub enum VacuousReason {
     NoContention,
     /// Fewer than two processes sent a statement to a real server.
     TooFewActive,
-    /// A bound cut off every execution, so no final state was checked.
+    /// Every run reached a bound of the search before it finished, so no final state was checked.
     NoEnd,
-    /// The `sometimes` condition with this name never occurred.
+    /// The condition with this name never occurred, although the user has required (with
+    /// `sometimes`) that it occur in at least one run.
     NeverHappened(String),
-    /// Part of a process cannot have run as intended, because it ignored the error of invalid SQL or
-    /// never woke up, as described.
+    /// Part of a process cannot have run as intended, because it ignored the error of invalid SQL
+    /// or never woke from a sleep. The string describes the problem.
     NotExercised(String),
-    /// Some runs wait for a timer of the server, and the bounds allow no clock advance.
+    /// Some runs end with a statement that waits for a sleep in SQL or for a server timeout,
+    /// because `bounds.clock` is 0 and so the clock never advances.
     FrozenClock,
     /// The process with this name does not exit when the processes run one after another. The
     /// built-in check `no race` therefore has no correct outcome with which to compare concurrent
@@ -238,14 +242,14 @@ pub struct RejectedStep<'a> {
     /// How a message refers to the step, such as `the statement at migrate.sql:3`, or its name in
     /// backticks.
     pub title: String,
-    /// The name of its process.
+    /// The name of the process whose script contains the step.
     pub process: &'a str,
-    /// The source text of the condition under which it runs.
+    /// The source text of the condition under which the step runs, if it has one.
     pub condition: Option<&'a str>,
     /// Whether the step is a statement from an SQL file, such as a migration. Every statement of
     /// such a file is expected to succeed in some run.
     pub is_from_file: bool,
-    /// Its SQL.
+    /// The SQL text of the step.
     pub sql: &'a str,
     /// The step's first error that is [due to the statement or the data](is_rejection), and not to
     /// timing.

@@ -92,13 +92,15 @@ impl Trace {
         })
     }
 
-    /// Iterates over the waits among the facts of the cause.
+    /// Iterates over the lock waits that are part of the explanation of the violation (`cause`),
+    /// each with the locks involved.
     pub fn waits(&self) -> impl Iterator<Item = ResolvedWait<'_>> {
         self.cause.facts.iter().filter_map(|fact| self.wait(fact))
     }
 }
 
-/// A [`Fact::Waits`] with the locks to which it refers.
+/// One session's wait for another (a [`Fact::Waits`]), together with the requested lock and the
+/// conflicting one.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolvedWait<'a> {
     /// A state of the server in which the session is waiting.
@@ -129,7 +131,7 @@ pub struct Dependency {
     pub to: String,
     /// The kind of conflict.
     pub kind: DependencyKind,
-    /// The row or predicate on which they conflict.
+    /// The row or predicate on which the two transactions conflict.
     pub object: String,
 }
 
@@ -248,9 +250,10 @@ pub struct TransactionRef {
 /// A transaction in the `xmax` of a row version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct XmaxMember {
-    /// The transaction.
+    /// The transaction that deleted, updated or locked the row version.
     pub transaction: TransactionRef,
-    /// What it did, in the words of the `pgrowlocks` extension, such as `For Share` or `Update`.
+    /// What the transaction did to the row version, in the words of the `pgrowlocks` extension,
+    /// such as `For Share` or `Update`.
     pub mode: String,
 }
 
@@ -322,9 +325,9 @@ impl LockEntry {
 /// The part of an index that an InnoDB record lock covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexRange {
-    /// The name of the [`TableState`].
+    /// The name of the table that the index belongs to, as in its [`TableState`].
     pub table: String,
-    /// The name of the [`IndexState`].
+    /// The name of the locked index, as in its [`IndexState`].
     pub index: String,
     /// The position in [`IndexState::records`]. The length of that list denotes the supremum.
     pub record: usize,

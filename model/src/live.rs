@@ -29,20 +29,23 @@ pub const JOB_PLACEHOLDER: &str = "{n}";
 /// receive for each new job, whose value is the number of the job as text.
 pub const ENQUEUE: &str = "enqueue";
 
-/// The parameters of a check in the live mode.
+/// The parameters of a check in the live mode, which runs workers that never exit under random
+/// schedules and faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveScope {
     /// The seed of all random decisions.
     pub seed: u64,
     /// The number of the only series that was run, counted from 1, or `None` if the verdict covers
-    /// all of them. A series is a sequence of episodes after one start of the workers.
+    /// all of them. A series is a sequence of episodes (random batches of jobs and faults) after
+    /// one start of the workers.
     pub series: Option<u32>,
 }
 
 /// Statistics on the jobs, events and injected faults of a check in the [live mode](crate::live).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCounts {
-    /// The number of episodes that have ended, or have violated a property.
+    /// The number of episodes (random batches of jobs and faults) that have ended, or have violated
+    /// a property.
     pub episodes: u64,
     /// The number of jobs that were enqueued.
     pub jobs: u64,
@@ -52,17 +55,17 @@ pub struct LiveCounts {
     /// it counts has occurred, or a worker has committed an insert into a table that its query
     /// reads.
     pub counted: BTreeSet<String>,
-    /// The number of episodes in which the conditions that must be true at the end, such as "no job
-    /// is pending", were false at first and became true later. This shows that the workers have
-    /// really done work.
+    /// The number of episodes (random batches of jobs and faults) in which the conditions that must
+    /// be true at the end, such as "no job is pending", were false at first and became true later.
+    /// This shows that the workers have really done work.
     pub completions: u64,
-    /// The number of statements that changed rows while another instance had a statement under way.
+    /// The number of statements that changed rows while another worker had a statement under way.
     pub overlaps: u64,
-    /// The crashes of instances.
+    /// The number of worker crashes that were injected.
     pub crashes: FaultCount,
-    /// The pauses of instances.
+    /// The number of times that a worker was paused while time passed.
     pub pauses: FaultCount,
-    /// The replies that were held back while the client's timers fired.
+    /// The number of database replies that were held back while the worker's timers fired.
     pub slow_replies: FaultCount,
     /// The connections that were dropped or terminated.
     pub drops: FaultCount,
@@ -73,7 +76,8 @@ pub struct LiveCounts {
     /// The elements of `places` (the possible injection points) at which a fault was actually
     /// injected.
     pub places_hit: BTreeSet<u64>,
-    /// The names of the `sometimes` properties that have occurred.
+    /// The names of the `sometimes` conditions, which must occur in at least one run, that have
+    /// occurred so far.
     pub occurred: BTreeSet<String>,
 }
 
@@ -96,7 +100,8 @@ impl FaultCount {
 }
 
 impl LiveCounts {
-    /// Adds the counts of another series.
+    /// Adds the counts of another series, which is the part of a check between two fresh starts of
+    /// the workers.
     pub fn add(&mut self, other: &LiveCounts) {
         self.episodes += other.episodes;
         self.jobs += other.jobs;

@@ -9,10 +9,11 @@ use std::ops::Range;
 use crate::Dialect;
 use crate::sql_text::{self, follows_word, skip_quoted_or_comment};
 
-/// The length of the longest delimiter that the clients keep.
+/// The maximum length, in bytes, of a delimiter that the `mysql` and `mariadb` clients keep from a
+/// `DELIMITER` command.
 const MAX_DELIMITER_BYTES: usize = 15;
 
-/// A translated script.
+/// A script for the `mysql` or `mariadb` client, translated into SQL that a server accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Translation {
     /// The SQL, in which every statement ends with a semicolon.

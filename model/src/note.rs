@@ -35,19 +35,22 @@ pub enum NoteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Setting {
-    /// Names the bound on the delays of programs.
+    /// Names `bounds.delays`, which limits how often per run a program is paused or gets its
+    /// replies out of order.
     DelayBound,
-    /// Names the longest pause of a program.
+    /// Names `bounds.max_delay`, the longest time for which a program may be paused.
     MaxDelay,
-    /// Recommends allowing one clock advance.
+    /// Recommends setting `bounds.clock` to 1, so that the simulated clock can jump forward once.
     OneClockAdvance,
     /// Recommends declaring that the processes need not conflict.
     NoContention,
-    /// Names the bound on sleeps.
+    /// Names `bounds.sleeps`, the number of sleeps that each process may finish without counting
+    /// against `bounds.clock`.
     SleepBound,
-    /// Names the bound on clock advances.
+    /// Names `bounds.clock`, which limits how often the simulated clock jumps forward.
     ClockBound,
-    /// Recommends allowing a service by its address.
+    /// Recommends adding the address of an HTTP service to `allow_services`, so that programs may
+    /// call it and the order of those calls is explored.
     AllowService,
     /// Recommends declaring that a service does not affect the result.
     TrustService,
@@ -60,7 +63,8 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// Returns the phrase for the author of a scenario file.
+    /// Returns the words that name or recommend this setting in the syntax of a scenario file, such
+    /// as "set `may_fail = true`".
     pub fn file_phrase(self) -> &'static str {
         match self {
             Setting::DelayBound => "`bounds.delays`",

@@ -15,7 +15,7 @@ use crate::{Dialect, Row};
 /// The observed reads and writes of a run that violates a property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// The product of the server.
+    /// The database product on which the run took place.
     pub dialect: Dialect,
     /// The label of a process that has ended with an unhandled error, such as `worker-1`, if the
     /// comparison with the serial runs has found one.
@@ -27,7 +27,8 @@ pub struct Observed {
     pub property_input: ObservedInput,
     /// The tables that the run may have written, without their rows.
     pub tables: Vec<TableState>,
-    /// The accesses, each with its step, in the order in which a step makes them.
+    /// The reads, writes, commits and rollbacks of the run, each with the index of its step. Those
+    /// of one step are in the order in which the step makes them.
     pub accesses: Vec<(usize, Access)>,
     /// For each step, the rows that its statement changes when it is executed alone on the initial
     /// data. The key is the index of the step.
@@ -76,7 +77,7 @@ pub enum ObservedInput {
     Other,
 }
 
-/// Something that a session does to the rows.
+/// A read, write, commit or rollback that a session was observed to make on a real server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
     /// The result of a query depends on some rows.

@@ -148,7 +148,8 @@ impl FromStr for PlanMode {
     }
 }
 
-/// The alternative plans that an exploration covered, and its findings under them.
+/// The alternative query plans with which a search was repeated, and the violations found with
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanCoverage {
     /// The mode that applied. It is [`PlanMode::Default`] if the exploration did not get to the
@@ -162,7 +163,8 @@ pub struct PlanCoverage {
     pub delayed_purge: bool,
     /// The total number of states in the searches of alternative plans.
     pub states: u64,
-    /// The plan-dependent warnings, at most one per statement. The schedule of each names its plan.
+    /// The violations that occur only with an alternative query plan and are reported as warnings,
+    /// at most one per statement. The schedule of each names its plan.
     pub warnings: Vec<Violation>,
     /// The alternative plans whose search did not finish.
     pub unexplored: Vec<UnexploredPlan>,
@@ -185,7 +187,7 @@ impl Default for PlanCoverage {
 /// An alternative plan whose search did not finish, so that it may hide a violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnexploredPlan {
-    /// The plan.
+    /// The query plan, or other decision of the server, whose search did not finish.
     pub plan: PlanChoice,
     /// The limit, unsupported feature or error that ended the search.
     pub reason: String,

@@ -19,7 +19,7 @@ use std::ops::Range;
 use crate::sql_text::{first_statement, skip_quoted_or_comment, statements, unquote};
 use crate::{DbError, Dialect, setup_script};
 
-/// The SQL translation of a script.
+/// A script for `psql`, such as the output of `pg_dump`, translated into plain SQL.
 #[derive(Clone, Debug, Default)]
 pub struct Translation {
     /// The SQL text.
@@ -32,7 +32,7 @@ pub struct Translation {
 }
 
 impl Translation {
-    /// Returns the translation of a script that needs none.
+    /// Wraps a script that is already plain SQL, leaving its text unchanged.
     pub fn verbatim(script: &str) -> Translation {
         Translation {
             sql: script.to_owned(),
@@ -81,7 +81,9 @@ impl Translation {
     }
 }
 
-/// Translates `script`, which is one of the scripts of `setup`.
+/// Translates the `psql` script `script` into plain SQL. `setup` has all the scripts that set up
+/// the database, including this one. Statements such as `GRANT` are removed if they concern only
+/// roles that none of those scripts creates.
 pub fn translate(script: &str, setup: &[String]) -> Translation {
     let keeps_policies = setup.iter().any(|script| forces_row_security(script));
     translate_for_roles(script, created_roles(setup), keeps_policies)
@@ -156,7 +158,8 @@ fn is_nontransactional(statement: &str) -> bool {
         || (is_ddl.contains(&true) && after(&words, &["concurrently"]).is_some())
 }
 
-/// The properties of a whole setup that determine which statements are removed.
+/// Facts about all the scripts that set up the database, such as the roles that they create. These
+/// determine which statements are removed when a `psql` script is translated into plain SQL.
 struct Context {
     /// The roles that the setup creates, or `None` if any role may exist.
     roles: Option<Vec<String>>,
@@ -268,7 +271,9 @@ fn forces_row_security(script: &str) -> bool {
     })
 }
 
-/// Checks that a meta-command can be removed. `database` is the argument of the first `\connect`.
+/// Checks that a `psql` meta-command, such as `\echo`, can be removed without changing what the
+/// script does to the database. `database` remembers the argument of the first `\connect`, because
+/// connecting to a second database is an error.
 fn meta_command<'s>(line: &'s str, database: &mut Option<&'s str>) -> Result<(), String> {
     let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
     match command {

@@ -54,7 +54,8 @@ pub struct TransactionState {
     is_added: bool,
     /// Whether the last statement in the transaction that a [`Rewrite`] has started has failed.
     has_failed: bool,
-    /// See [`Rewrite::encloses`].
+    /// Whether the transaction must stay open even if the client commits, because the fix being
+    /// tested wraps the client's work in one outer transaction. See [`Rewrite::encloses`].
     encloses: bool,
     /// The [`Rewrite::after`] that has yet to run.
     after: Option<&'static str>,
@@ -191,7 +192,8 @@ impl TransactionState {
         end.or(after)
     }
 
-    /// Records how a statement of the client has ended.
+    /// Updates the transaction state after a statement of the client has ended. `error` is `None`
+    /// if the statement has succeeded. A lost connection resets the state.
     pub fn complete(&mut self, error: Option<&DbError>) {
         if error.is_some_and(|error| error.class == ErrorClass::ConnectionLost) {
             *self = TransactionState::default();
@@ -209,7 +211,7 @@ pub struct Plan {
     pub end: Option<&'static str>,
     /// The statement that starts a transaction which the client has not asked for, such as `BEGIN`.
     pub begin: Option<&'static str>,
-    /// See [`Rewrite::before`].
+    /// Additional statements to run before the client's statement, such as `LOCK TABLE`.
     pub before: Vec<String>,
     /// The text to send in place of the client's.
     pub sql: Option<String>,

@@ -140,15 +140,15 @@ pub enum Choice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Run {
-    /// See [`Choice::Step`].
+    /// Performs a process's pending request, such as sending a statement.
     Step(ProcessId, RequestId),
-    /// See [`Choice::Resume`].
+    /// Resumes a blocked statement whose lock was granted.
     Resume(SessionId),
-    /// See [`Choice::Continue`].
+    /// Continues a statement that was paused in the middle of its execution.
     Continue(SessionId),
-    /// See [`Choice::Route`].
+    /// Runs a session's statement on the connection pooler's server connection with this index.
     Route(SessionId, u8),
-    /// See [`Choice::RunLate`].
+    /// Runs a statement whose client has already seen a connection error.
     Late(SessionId),
 }
 
@@ -221,7 +221,7 @@ pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
 /// A statement as sent to the server, or another request that a schedule records in its place.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Statement {
-    /// What the request is.
+    /// Whether this entry is SQL, a client action without SQL, or another protocol message.
     pub kind: StatementKind,
     /// The SQL text. For the other kinds, this is the text that reports and schedule files show.
     pub sql: Arc<str>,
@@ -242,7 +242,8 @@ pub enum StatementKind {
     Protocol(ProtocolStep),
 }
 
-/// A message of a wire protocol that is a step of its own. It is shown as an SQL comment.
+/// A wire protocol message that is not a query, but is still a separate event in a schedule. It is
+/// shown as an SQL comment, such as `/* Sync */`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ProtocolStep {
     /// Analyzes a statement without executing it.
@@ -258,7 +259,7 @@ pub enum ProtocolStep {
 }
 
 impl ProtocolStep {
-    /// All steps.
+    /// All variants of this enum.
     pub const ALL: [ProtocolStep; 5] = [
         ProtocolStep::Parse,
         ProtocolStep::Sync,
@@ -267,7 +268,7 @@ impl ProtocolStep {
         ProtocolStep::Reset,
     ];
 
-    /// Returns the comment with which the text of the step begins.
+    /// Returns the SQL comment that represents this message in a schedule, such as `/* Parse */`.
     pub fn comment(self) -> &'static str {
         match self {
             ProtocolStep::Parse => "/* Parse */",
@@ -290,7 +291,7 @@ impl Statement {
         }
     }
 
-    /// Creates a batch.
+    /// Creates a batch: any number of statements that are sent in one message, without arguments.
     pub fn batch(sql: impl Into<Arc<str>>) -> Statement {
         Statement {
             batch: true,
@@ -298,7 +299,8 @@ impl Statement {
         }
     }
 
-    /// Creates a protocol step, with the SQL that it concerns if that is to be shown.
+    /// Creates an entry for the wire protocol message `step`. Its text is a comment that names the
+    /// message, followed by `sql` if that is given, as in `/* Parse */ SELECT 1`.
     pub fn protocol(step: ProtocolStep, sql: Option<&str>) -> Statement {
         let comment = step.comment();
         let text = sql.map_or(comment.to_owned(), |sql| format!("{comment} {sql}"));
@@ -346,7 +348,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the coarsest granularity at which the schedule can run.
+    /// Returns `Granularity::Row` if the schedule pauses any statement in the middle of its
+    /// execution, and `Granularity::Statement` otherwise.
     pub fn granularity(&self) -> Granularity {
         match self.preemptions() {
             0 => Granularity::Statement,

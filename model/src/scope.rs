@@ -85,7 +85,8 @@ pub struct Scope {
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
-    /// The parameters of the live mode, if workers that never exit were run in episodes.
+    /// The parameters of the live mode, if the check has used it. That mode checks workers that
+    /// never exit by giving them a few jobs at a time under a random schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<LiveScope>,
 }
@@ -223,9 +224,10 @@ impl Scope {
         }
     }
 
-    /// Returns the phrases that describe the scope of a check in the [live mode](crate::live).
-    /// There, a bound on faults only says whether that kind of fault may occur, because each
-    /// episode has at most one fault.
+    /// Returns the phrases, such as `no faults`, that describe the scope of a check of workers that
+    /// never exit (the [live mode](crate::live)). Such a check consists of *episodes*, each of
+    /// which adds a few jobs and injects at most one fault. A bound on faults therefore only says
+    /// whether that kind of fault may occur.
     fn live_clauses(&self) -> Vec<String> {
         let bounds = &self.bounds;
         let may_pause = bounds.delays != Some(0) && bounds.max_delay_ms > 0;
@@ -369,7 +371,8 @@ impl Scope {
         clauses
     }
 
-    /// Returns the words that follow the name of the server if it is behind a pooler.
+    /// Returns a phrase such as `behind a pooler with 2 connections`, to show after the name of the
+    /// server. Returns `None` if there is no connection pooler.
     pub fn pooler(&self) -> Option<String> {
         let connections = counted(self.pool_size, "connection", "connections");
         (self.pool_size > 0).then(|| format!("behind a pooler with {connections}"))

@@ -18,8 +18,9 @@ pub enum ServerIdKind {
 /// `rowloc` in ASCII.
 pub const UUID_NODE: &str = "726f776c6f63";
 
-/// Returns the IDs in the arguments and results of `events` that `numbered` recognizes, in
-/// ascending order.
+/// Returns the session and transaction IDs in the arguments and results of `events`, sorted and
+/// without duplicates. `numbered` returns the kind of ID that an integer is, or `None` for an
+/// ordinary number.
 pub fn collect_server_ids<'a>(
     events: impl IntoIterator<Item = &'a Event>,
     numbered: impl Fn(i64) -> Option<ServerIdKind>,

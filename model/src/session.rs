@@ -137,8 +137,8 @@ pub trait Session: Send {
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
-    /// Takes the oldest notification as a step of a scenario. If there is none, waits for one or
-    /// returns no row, depending on `waits`.
+    /// Removes and returns the oldest `NOTIFY` message that this session has received. If there is
+    /// none, this waits for one if `waits` is true, and otherwise returns a result without rows.
     ///
     /// # Errors
     /// Fails if the connection is lost, or if this kind of session has no notifications.
@@ -246,8 +246,9 @@ pub trait Host: Clone + Send + Sync + 'static {
         let _ = (name, values);
     }
 
-    /// Performs one of `actions`, none of which uses a session, as the step `step` of a scenario.
-    /// Returns the index of that action, or `None` if the host has no scheduler to choose one.
+    /// Lets the scheduler choose one of `actions` and perform it. None of them uses a database
+    /// session. `step` is the name of the scenario's step to which they belong. Returns the index
+    /// of the chosen action, or `None` if the host has no scheduler.
     #[doc(hidden)]
     fn perform_one(
         &self,

@@ -7,12 +7,14 @@ use std::ops::Range;
 
 const HEADING: &str = "-- rowlock: contents of ";
 
-/// Returns the line that introduces the file `name`.
+/// Returns the comment line that marks the start of the file `name` in a setup script that is
+/// concatenated from several files, such as `-- rowlock: contents of schema.sql`.
 pub fn heading(name: &str) -> String {
     format!("{HEADING}{}\n", name.replace(['\r', '\n'], " "))
 }
 
-/// Returns the name and the byte range of each file in a script, without its heading.
+/// Returns the name and the byte range of each file that was concatenated into `script`. A range
+/// excludes the comment line that marks the start of the file.
 pub fn files(script: &str) -> Vec<(&str, Range<usize>)> {
     let mut files: Vec<(&str, Range<usize>)> = Vec::new();
     let mut at = 0;

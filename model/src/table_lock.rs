@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::inspection::LockEntry;
 
-/// A mode's name in [`LockEntry::mode`], and its row of the conflict table. The columns are in the order
-/// of the rows, and `X` marks a conflict.
+/// A conflict table for eight lock modes. Each entry has the name of a mode, as in
+/// [`LockEntry::mode`], and a string whose nth byte is `X` if that mode conflicts with the nth
+/// mode.
 type Modes = [(&'static str, &'static [u8; 8]); 8];
 
 const POSTGRES: Modes = [
@@ -49,7 +50,8 @@ const METADATA: Modes = [
 /// of both [`POSTGRES`] and [`METADATA`].
 const ROUTINE_MODES: usize = 3;
 
-/// The mode of a lock on a whole table. Two modes can be compared only if they are of the same server.
+/// The mode of a lock on a whole table: either a PostgreSQL table-level lock or a MySQL metadata
+/// lock. A mode of one kind cannot be compared with a mode of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TableLockMode {
     is_metadata: bool,
@@ -79,7 +81,7 @@ impl TableLockMode {
         TableLockMode::postgres().find(|mode| mode.name() == name)
     }
 
-    /// Returns its name in [`LockEntry::mode`], such as `AccessExclusiveLock`.
+    /// Returns the mode's name as it appears in [`LockEntry::mode`], such as `AccessExclusiveLock`.
     pub fn name(self) -> &'static str {
         self.modes()[self.index].0
     }
@@ -92,13 +94,14 @@ impl TableLockMode {
         }
     }
 
-    /// Returns whether it is the mode of a metadata lock.
+    /// Returns whether this is a mode of MySQL's metadata locks, and not of PostgreSQL's table
+    /// locks.
     pub fn is_metadata(self) -> bool {
         self.is_metadata
     }
 
-    /// Returns whether it is stronger than those of queries and writes, so that only a schema change,
-    /// maintenance or an explicit lock takes it.
+    /// Returns whether this mode is stronger than the modes that ordinary queries and writes take.
+    /// Only a schema change, a maintenance command or an explicit lock takes such a mode.
     pub fn is_strong(self) -> bool {
         self.index >= ROUTINE_MODES
     }
@@ -108,7 +111,7 @@ impl TableLockMode {
         self.modes()[self.index].1[other.index] == b'X'
     }
 
-    /// Returns its name in PostgreSQL's `LOCK TABLE`, such as `ACCESS EXCLUSIVE`.
+    /// Returns the mode's name in PostgreSQL's `LOCK TABLE`, such as `ACCESS EXCLUSIVE`.
     pub fn keywords(self) -> Option<&'static str> {
         (!self.is_metadata).then(|| KEYWORDS[self.index])
     }

@@ -16,8 +16,8 @@ use crate::property::Property;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
 
-/// The fault budget and iteration limit of an exploration. Bounds are part of the specification: a
-/// verdict applies only *within* them.
+/// The maximum numbers of faults, retries, sleeps and similar events in each run that a search
+/// explores. A verdict says nothing about runs that exceed these bounds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Bounds {
@@ -27,7 +27,8 @@ pub struct Bounds {
     pub kills: u32,
     /// The maximum number of connections dropped with a statement in flight.
     pub drops: u32,
-    /// The maximum number of times that the clock advances to the next relevant time.
+    /// The maximum number of times per run that the clock jumps ahead to the next time at which
+    /// something can change, such as the expiry of a timeout.
     pub clock: u32,
     /// The maximum number of task cancellations.
     pub cancels: u32,
@@ -84,7 +85,7 @@ pub struct Limits {
     pub memory_bytes: u64,
     /// The maximum wall-clock time, in milliseconds, including the setup. 0 means unlimited.
     pub time_ms: u64,
-    /// The maximum number of events on one path.
+    /// The maximum number of events, such as statements and faults, in a single run.
     pub depth: u32,
 }
 
@@ -103,7 +104,7 @@ impl Default for Limits {
 /// `review`, whose difference from the serial runs may be harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The property.
+    /// The property that the run violates.
     pub property: Property,
     /// A description in one or two lines, such as the offending rows, a count or a panic message.
     pub detail: String,
@@ -139,8 +140,8 @@ pub struct Violation {
     /// The rows that differ from those of the closest serial run, if the runs were compared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wrong_rows: Vec<crate::blame::WrongRows>,
-    /// The status of each HTTP response with the target of a redirect, in the order of the processes.
-    /// It is empty if they were not recorded.
+    /// The status of each HTTP response in this run, in the order of the processes. The entry of a
+    /// redirect includes its target. The list is empty if the responses were not recorded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<String>,
     /// The status of each HTTP response, with the target of a redirect, in the serial run that is
@@ -150,7 +151,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Returns whether its verdict is `review` rather than `violated`.
+    /// Returns whether this violation gets the verdict `review` rather than `violated`, which means
+    /// that the user must decide whether it is harmful.
     pub fn is_for_review(&self) -> bool {
         let finding = self.finding.as_ref();
         finding.is_some_and(|finding| !finding.kind.is_violation())
@@ -261,7 +263,8 @@ pub enum Verdict {
 }
 
 impl From<Violation> for Verdict {
-    /// Returns `violated` or `review`, as the kind of its finding demands.
+    /// Wraps a violation in the verdict `review` if it is of a kind that may be harmless, and in
+    /// `violated` otherwise.
     fn from(violation: Violation) -> Verdict {
         if violation.is_for_review() {
             Verdict::Review(Box::new(violation))
@@ -297,14 +300,15 @@ impl Verdict {
         }
     }
 
-    /// Returns the verdict of a search that a limit or an interrupt stopped, as described.
+    /// Returns the verdict `incomplete` for a search that a limit or an interrupt has stopped.
+    /// `description` tells the user what has stopped it.
     pub fn stopped(description: impl Into<String>) -> Verdict {
         Verdict::Incomplete(IncompleteReason::Stopped(description.into()))
     }
 
-    /// Returns whether all executions of a random search, or all episodes of the live mode, ran
-    /// without a violation. Such a search cannot be exhaustive, so this is the best that it can
-    /// report.
+    /// Returns whether the verdict is `incomplete` only because the search has run a random sample
+    /// of schedules, none of which had a violation. That is the best possible result of a random
+    /// search, including the check of workers that never exit.
     pub fn is_clean_sample(&self) -> bool {
         matches!(
             self,
@@ -421,8 +425,9 @@ pub struct Exploration {
     /// [supersedes](Violation::supersedes) another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Violation>,
-    /// The conclusion apart from the violations, if the verdict is `violated` or `review`. See
-    /// [`verdict_without_violations`](Self::verdict_without_violations).
+    /// What the search has established about the runs without a violation, if the verdict is
+    /// `violated` or `review`. It determines the [verdict that
+    /// remains](Self::verdict_without_violations) if the user accepts all violations.
     #[serde(default)]
     pub remainder: Remainder,
     /// The bounds within which the verdict applies.

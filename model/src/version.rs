@@ -217,7 +217,7 @@ pub enum VersionError {
         numbers(*.dialect)
     )]
     Version {
-        /// The product.
+        /// The database product whose version is unknown.
         dialect: Dialect,
         /// The number that was given.
         number: String,

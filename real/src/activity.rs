@@ -29,8 +29,9 @@ pub(crate) struct Activity {
     /// The names of the `sometimes` properties that have been satisfied. Such a property is a
     /// condition that must be true in at least one run.
     pub(crate) occurred: BTreeSet<String>,
-    /// The indexes, among the properties of the case, of those that count an event which has
-    /// occurred at least once.
+    /// The indexes of the properties whose event has occurred at least once. For example, a
+    /// property that allows at most one email to be sent has been tested only if some run has sent
+    /// one.
     pub(crate) exercised: BTreeSet<usize>,
     /// Describes the first statement that could race with another process in the middle of its
     /// execution, such as an `INSERT ... SELECT` outside a transaction. A real server runs each

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-/// The state that the connections to one file share with their harness.
+/// The state that all connections to one SQLite file share with the harness, which decides when a
+/// statement that waits for a lock tries again or times out.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
     /// Incremented whenever a lock on the file may have been released.
     releases: AtomicU64,
-    /// The number of waits that have begun.
+    /// The number of lock waits that have begun on this file. It is used to number them.
     waits: AtomicU64,
     /// The time by which the schedule has advanced the clock. Only this time counts toward a
     /// busy timeout.
@@ -35,7 +36,8 @@ impl FileState {
     }
 }
 
-/// The wait of one statement, which lasts across its attempts.
+/// One statement's wait for a SQLite lock. It remains the same wait, with the same deadline,
+/// however often the statement is retried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wait {
     /// The position among all waits on the file, in the order in which they began.
@@ -43,22 +45,26 @@ pub(crate) struct Wait {
     deadline: Duration,
 }
 
-/// A statement that is parked between two attempts.
+/// A statement that has failed with `SQLITE_BUSY`, and is waiting until the harness lets it try
+/// again or time out.
 #[derive(Clone, Copy, Debug)]
 struct Parked {
     wait: Wait,
-    /// The value of `FileState::releases` after the last attempt.
+    /// The file's count of possible lock releases (`FileState::releases`) when the statement last
+    /// failed. Another attempt is useful only once that count has changed.
     releases: u64,
 }
 
-/// The reason that a parked statement wakes up.
+/// What the harness tells a statement that is waiting for a SQLite lock: to try again, or to fail
+/// because its busy timeout has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wake {
     Retry,
     Expire,
 }
 
-/// The connection's end of a busy handler.
+/// Rowlock's replacement for SQLite's busy handler. A connection uses it after `SQLITE_BUSY` to
+/// wait until the harness wakes the statement through the matching `BusyControl`.
 #[derive(Debug)]
 pub(crate) struct BusyHandler {
     /// The timeout that the client set with `PRAGMA busy_timeout`.
@@ -68,7 +74,8 @@ pub(crate) struct BusyHandler {
     wakes: mpsc::UnboundedReceiver<Wake>,
 }
 
-/// The harness's end of a busy handler. Dropping it aborts a parked statement.
+/// The handle with which the harness sees whether a connection is waiting for a SQLite lock, and
+/// wakes it. Dropping the handle aborts a waiting statement.
 #[derive(Debug)]
 pub(crate) struct BusyControl {
     file: Arc<FileState>,
@@ -76,7 +83,8 @@ pub(crate) struct BusyControl {
     wakes: mpsc::UnboundedSender<Wake>,
 }
 
-/// Creates both ends of the busy handler of one connection.
+/// Creates the `BusyHandler` with which one connection waits for SQLite's locks, and the
+/// `BusyControl` with which the harness ends those waits.
 pub(crate) fn handler(file: &Arc<FileState>) -> (BusyHandler, BusyControl) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let parked = Arc::default();
@@ -102,7 +110,8 @@ impl BusyHandler {
         }
     }
 
-    /// Parks the statement until the harness wakes it. Returns `None` if the session is terminated.
+    /// Waits, after a statement has failed with `SQLITE_BUSY`, until the harness tells it to try
+    /// again or to time out. Returns `None` if the session is terminated.
     pub(crate) async fn park(&mut self, wait: Wait) -> Option<Wake> {
         let releases = self.file.releases.load(Ordering::SeqCst);
         *lock(&self.parked) = Some(Parked { wait, releases });
@@ -111,13 +120,13 @@ impl BusyHandler {
 }
 
 impl BusyControl {
-    /// Returns the wait of the parked statement, if there is one.
+    /// Returns the connection's current wait for a lock, or `None` if it is not waiting.
     pub(crate) fn wait(&self) -> Option<Wait> {
         lock(&self.parked).map(|parked| parked.wait)
     }
 
-    /// Wakes the parked statement if a lock may have been released since its last attempt, or if
-    /// its timeout has expired. Returns whether it did.
+    /// Wakes the statement that is waiting for a lock, if a lock may have been released since its
+    /// last attempt, or if its busy timeout has expired. Returns whether a statement was woken.
     pub(crate) fn wake_if_due(&self) -> bool {
         let mut parked = lock(&self.parked);
         let wake = match *parked {

@@ -21,20 +21,23 @@ pub(crate) trait DriverConnection: Send + 'static {
     /// Returns the dialect of the database.
     fn dialect(&self) -> Dialect;
 
-    /// See [`Session::execute`].
+    /// Executes one statement with its arguments, and returns the result. See [`Session::execute`].
     fn execute(
         &mut self,
         sql: &str,
         args: &[Value],
     ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
 
-    /// See [`Session::batch_execute`].
+    /// Executes any number of statements without arguments, and returns their results up to the
+    /// first error. See [`Session::batch_execute`].
     fn batch_execute(
         &mut self,
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
-    /// See [`Session::take_notification`].
+    /// Takes the oldest notification that the connection has received. If there is none, waits for
+    /// one or returns no row, depending on `_waits`. The default implementation fails as
+    /// unsupported.
     fn take_notification(
         &mut self,
         _waits: bool,
@@ -49,7 +52,7 @@ pub(crate) trait DriverConnection: Send + 'static {
     /// of preparing it each time. The default implementation does nothing.
     fn keep_prepared(&mut self, _sql: &str) {}
 
-    /// See [`Session::close`].
+    /// Closes the connection, and waits until the close has been sent to the server.
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
 

@@ -50,8 +50,9 @@ pub trait ClientConnection: Send {
     /// Buffers bytes from the client.
     fn receive(&mut self, bytes: &[u8]);
 
-    /// Processes buffered messages until the caller is needed. Returns `None` if more bytes are
-    /// needed, a request is outstanding, or the connection is closed.
+    /// Processes buffered messages until the caller must do something, such as execute a request,
+    /// and returns what that is. Returns `None` if more bytes are needed, a request is outstanding,
+    /// or the connection is closed.
     fn poll(&mut self) -> Option<Demand>;
 
     /// Processes the server's reply to the outstanding request. If there is none, only an error

@@ -54,7 +54,7 @@ pub struct Replayed {
     /// The SQL text of each request, with the simulator's UUIDs and timestamps in place of the real
     /// server's.
     pub requests: Vec<Arc<str>>,
-    /// The results of the statements that it executed.
+    /// The results of the statements that the simulated server has executed.
     pub results: Vec<QueryResult>,
     /// The first error. A statement that blocks, or that closes the connection, gives an
     /// `unsupported` error.
@@ -98,7 +98,7 @@ impl Replayed {
 struct Client {
     session: SessionId,
     connection: Box<dyn ClientConnection>,
-    /// Whether it has made a request.
+    /// Whether this client has made a request.
     has_started: bool,
 }
 

@@ -303,8 +303,8 @@ impl Drop for Acquire<'_> {
 /// A fair (FIFO) mutex that can be held across an await.
 pub struct Mutex<T> {
     permit: Semaphore,
-    /// `None` while a guard owns the value. Moving the value into the guard lets the guard be sent
-    /// to another thread.
+    /// The protected value, or `None` while a guard owns the value. Moving the value into the guard
+    /// lets the guard be sent to another thread.
     value: Lock<Option<T>>,
 }
 

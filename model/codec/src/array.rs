@@ -5,7 +5,8 @@ use rowlock_model::Value;
 /// The reason that the bytes of an array cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArrayError {
-    /// The server would reject them.
+    /// The bytes are not a valid array in PostgreSQL's binary format, so the server would reject
+    /// them.
     Invalid,
     /// The array has several dimensions.
     Multidimensional,

@@ -6,7 +6,8 @@ const POSITIVE: u16 = 0x0000;
 const NEGATIVE: u16 = 0x4000;
 const SPECIAL: [(u16, &str); 3] = [(0xc000, "NaN"), (0xd000, "Infinity"), (0xf000, "-Infinity")];
 
-/// Encodes the output text of a number. Returns `None` if it is not one.
+/// Encodes a number, written as PostgreSQL prints it, in the binary format of `numeric`. Returns
+/// `None` if `text` is not such a number.
 pub fn encode(text: &str) -> Option<Vec<u8>> {
     let to_bytes = |words: &[u16]| words.iter().flat_map(|word| word.to_be_bytes()).collect();
     if let Some((sign, _)) = SPECIAL.iter().find(|(_, name)| *name == text) {
@@ -45,7 +46,8 @@ pub fn encode(text: &str) -> Option<Vec<u8>> {
     Some(to_bytes(&[&header, &groups[start..end]].concat()))
 }
 
-/// Decodes a number to its output text. Returns `None` if the bytes are invalid.
+/// Decodes a `numeric` from PostgreSQL's binary format to the text that the server would print.
+/// Returns `None` if the bytes are invalid.
 pub fn decode(bytes: &[u8]) -> Option<String> {
     let pairs = bytes
         .chunks(2)

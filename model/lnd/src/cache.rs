@@ -54,7 +54,8 @@ impl RangeCache {
         self.state.with(|state| state.entries.get(&key).cloned())
     }
 
-    /// Starts a load. Call this before reading an entry from the database.
+    /// Returns a token with which `finish_load` can detect that the cache has changed in the
+    /// meantime. Call this before reading an entry from the database.
     pub fn begin_load(&self) -> LoadToken {
         self.state.with(|state| LoadToken(state.generation))
     }
@@ -69,7 +70,8 @@ impl RangeCache {
         });
     }
 
-    /// Adds a height before its transaction has committed ([`CacheRule::Keep`],
+    /// Adds the number (height) of an acknowledged channel state to the cache, before the
+    /// transaction that stores it has committed ([`CacheRule::Keep`],
     /// [`CacheRule::EvictEachAttempt`]).
     pub fn add(&self, key: Key, height: i64) {
         self.state.with(|state| {
@@ -77,9 +79,9 @@ impl RangeCache {
         });
     }
 
-    /// Adds a height to its cached entry, after the transaction that stored it has committed. If
-    /// the entry is not cached, it will include the height when it is next loaded from the
-    /// database.
+    /// Adds the number (height) of an acknowledged channel state to its cached entry, after the
+    /// transaction that stored it has committed. If the entry is not cached, it will include the
+    /// height when it is next loaded from the database.
     pub fn publish(&self, key: Key, height: i64) {
         self.state.with(|state| {
             state.generation += 1;

@@ -18,12 +18,14 @@ use rowlock_model::{Host, Session, Value};
 
 use crate::{Store, query};
 
-/// A process's handle to the graph, shared among its tasks.
+/// A handle to the graph that is stored in the tables `graph_node` and `graph_edge`. The tasks of a
+/// process share one handle.
 #[derive(Debug)]
 pub struct Graph {
-    /// Held for the whole transaction. It is always locked before acquiring a connection: a task
-    /// that held a connection while waiting for the mutex could deadlock with a mutex holder
-    /// waiting for a connection.
+    /// The mutex, if any, that serializes this process's changes to the graph. It is held for the
+    /// whole transaction. It is always locked before acquiring a connection: a task that held a
+    /// connection while waiting for the mutex could deadlock with a mutex holder waiting for a
+    /// connection.
     mutex: Option<Mutex<()>>,
     /// The id of the graph's source node, which is never pruned, even if it has no edges.
     source: i64,

@@ -147,7 +147,7 @@ impl Tower {
         store.run(&mut CommitUpdate { session, seq }).await
     }
 
-    /// Stores an acknowledgment.
+    /// Stores the watchtower's confirmation that it has received the backup of a channel state.
     ///
     /// # Errors
     /// Fails with a [`TowerError`], or with the transaction's error.
@@ -197,8 +197,8 @@ impl Tower {
         Ok(is_acked)
     }
 
-    /// Records that a channel was closed, and returns the sessions that become deletable as a
-    /// result.
+    /// Records that a payment channel was closed, and returns the ids of the watchtower sessions
+    /// that become deletable as a result.
     ///
     /// # Errors
     /// Returns the transaction's error.
@@ -431,7 +431,8 @@ struct CloseChannel {
     touch: Touch,
     channel: i64,
     height: i64,
-    /// The deletable sessions found by the current attempt.
+    /// The ids of the watchtower sessions that the current attempt of this transaction has found to
+    /// be deletable.
     closable: Vec<i64>,
 }
 

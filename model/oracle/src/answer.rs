@@ -52,7 +52,8 @@ impl fmt::Debug for Content {
     }
 }
 
-/// The meaning of an [`Answer`].
+/// Whether an [`Answer`] (an HTTP response or the exit of a process) is a success, a deliberate
+/// failure or an unhandled error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnswerKind {
     /// The exit status is 0, or the HTTP status is below 400.
@@ -134,7 +135,8 @@ impl Answer {
         Answer::of_exit(Ok(0), "", &[])
     }
 
-    /// Returns the answer of a process of a scenario that has run its steps.
+    /// Returns the successful answer of a process that consists of SQL steps in a scenario file. It
+    /// is marked `is_mute`, because such a script has no exit status or output of its own.
     pub fn of_script() -> Answer {
         Answer {
             is_mute: true,
@@ -262,7 +264,8 @@ impl Answer {
         }
     }
 
-    /// Returns whether it is a response that asks the client to try again.
+    /// Returns whether this is an HTTP response whose status asks the client to try again, such as
+    /// 409.
     pub(crate) fn asks_for_retry(&self) -> bool {
         self.http_status
             .is_some_and(|status| RETRY_STATUSES.contains(&status))
@@ -278,7 +281,7 @@ impl Answer {
             || (is_of_call && self.http_status.is_some_and(is_negative))
     }
 
-    /// Returns whether it reports the success of a `DELETE` request.
+    /// Returns whether this is a successful response to an HTTP `DELETE` request.
     pub(crate) fn is_deletion(&self) -> bool {
         let method = self.request.as_ref().and_then(|t| t.split(' ').next());
         self.kind == AnswerKind::Accepted && method == Some("DELETE")

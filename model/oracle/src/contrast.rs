@@ -84,7 +84,8 @@ fn final_rows<'a>(
     [untouched, with_sign(own, 1)].concat()
 }
 
-/// Returns the values of at most [`ROWS_SHOWN`] of `rows`, preferring those that `others` lacks.
+/// Returns the values of at most [`ROWS_SHOWN`] of `rows`, for display in a report. Rows with no
+/// counterpart in `others`, the rows of the run being compared, are preferred.
 fn shown_rows(forms: &Canonicalizer<'_>, rows: &[&Line], others: &[&Line]) -> Vec<Vec<Value>> {
     let (surplus, common) = split_surplus(forms, rows, others);
     let values = |line: &Line| Vec::from_iter(line.cells.iter().map(|cell| cell.value.clone()));

@@ -15,9 +15,9 @@ use crate::tokens::has_uuid_form;
 const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
 
-/// The rows of one table, or the effects, or the answers of one kind of request or process, that
-/// have no counterpart in the other run. `ours` has those of the run being described, and `theirs`
-/// those of the serial run.
+/// A group of items that only one of two compared runs has. A group holds the rows of one table,
+/// the effects outside the database, or the responses or outputs of one kind of request or process.
+/// `ours` has the items of the run being described, and `theirs` those of the serial run.
 #[derive(Default)]
 struct Excess<'a> {
     ours: Vec<&'a Line>,
@@ -33,9 +33,10 @@ pub(crate) struct Difference<'a> {
     forms: &'a Canonicalizer<'a>,
     ours: Vec<&'a Line>,
     theirs: Vec<&'a Line>,
-    /// The lines that only one of the runs has, in groups. The key says whether they are answers,
-    /// which [table](Line::table) they belong to, and whether they are synthetic lines of the kinds
-    /// [`Source::Shift`] and [`Source::Order`].
+    /// The rows, effects and answers (responses or process results) that only one of the two runs
+    /// has, in groups. The key says whether they are answers, and which [table](Line::table) they
+    /// belong to. Its two flags mark derived values: the total interval added to a timestamp
+    /// ([`Source::Shift`]), and the relative order of two columns ([`Source::Order`]).
     excess: BTreeMap<(bool, &'a str, [bool; 2]), Excess<'a>>,
 }
 
@@ -205,8 +206,8 @@ impl<'a> Difference<'a> {
         own.map(|(_, excess)| excess)
     }
 
-    /// Returns a sort key that is smaller for more similar runs. Differences in rows and effects
-    /// take precedence over differences in answers.
+    /// Returns a sort key that is smaller for more similar runs. Differences in rows and external
+    /// effects take precedence over differences in responses and outputs.
     pub(crate) fn size(&self) -> (usize, bool, usize) {
         let lines = |are_answers| {
             let groups = self.groups(are_answers);
@@ -283,7 +284,8 @@ impl<'a> Difference<'a> {
         subjects
     }
 
-    /// Lists the tables and the effects that differ.
+    /// Lists the tables whose rows differ from the serial run, and the external effects, such as
+    /// HTTP calls, that happen more often than in that run.
     pub(crate) fn parts(&self) -> Differences {
         let mut parts = Differences::default();
         let subjects = self.subjects();
@@ -301,7 +303,8 @@ impl<'a> Difference<'a> {
         parts
     }
 
-    /// Describes how often an effect has happened in each run.
+    /// Describes how often the external effect `line`, such as an HTTP call, has happened in the
+    /// run being described and in the serial run.
     fn effect(&self, line: &Line) -> Remark {
         let own = self.forms.erased_line(line);
         let count = |lines: &[&Line]| {
@@ -348,7 +351,8 @@ impl<'a> Difference<'a> {
         remarks.min_by_key(|(rank, _)| *rank)
     }
 
-    /// Describes the first part in which an answer differs from the most similar of `others`.
+    /// Describes the first part, such as the status or a JSON field, in which the response or
+    /// process result `line` differs from the most similar one in `others`.
     fn answer(&self, line: &'a Line, others: &[&'a Line]) -> Option<Remark> {
         let (other, subjects) = self.closest(line, others)?;
         let subject = *subjects.first()?;

@@ -28,7 +28,7 @@ use crate::{Contrast, Oracle, Run};
 pub struct Judgment {
     /// The kind of problem, and the tables, columns or parts of a response that it affects.
     pub finding: Finding,
-    /// A description with the values of this run.
+    /// A description of the problem for the user, with the concrete values of this run.
     pub detail: String,
     /// The same text as `detail`, but without the leading name of the [`failed`](Self::failed)
     /// process's group, such as `worker`. It is for a caller that prints the name of the instance
@@ -44,7 +44,8 @@ pub struct Judgment {
     pub failed: Option<usize>,
 }
 
-/// The rows and effects in which an outcome differs from the closest serial one.
+/// The tables and external effects, such as HTTP calls, in which a concurrent run differs from the
+/// most similar run in which the processes ran one after another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     /// The names of the tables whose rows differ.
@@ -102,8 +103,9 @@ fn find_race(
     apply_rules(oracle, &crashed, accesses, dialect)
 }
 
-/// Returns `None` if `run` passes. Otherwise, chooses the kind of its finding with the first rule
-/// that applies, and describes it.
+/// Returns `None` if the concurrent `run` matches a serial run and has no stale write. Otherwise,
+/// classifies the problem as the first kind that fits, such as work done twice or a lost update,
+/// and describes it.
 fn apply_rules(
     oracle: &Oracle,
     run: &Run,
@@ -232,9 +234,9 @@ fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
 }
 
 impl Comparison<'_> {
-    /// Returns whether the rows and the effects equal those of a serial run, regardless of the
-    /// answers. That serial run may omit the requests that have failed, because their clients know
-    /// that the work was not done.
+    /// Returns whether the concurrent run has the same rows and external effects as a serial run,
+    /// regardless of its responses and outputs. That serial run may omit the requests that have
+    /// failed, because their clients know that the work was not done.
     fn has_right_data(&self) -> bool {
         self.pairings(true).next().is_some()
     }

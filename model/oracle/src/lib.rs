@@ -105,9 +105,10 @@ pub struct Table {
 /// An effect of a process outside the database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Event {
-    /// A description on one line.
+    /// A one-line description of the effect, such as `POST /charges {"amount": 5}`.
     pub text: Arc<str>,
-    /// Whether it is a call to a service.
+    /// Whether the effect is an HTTP call to another service, as opposed to an event that the
+    /// process has reported.
     pub is_call: bool,
     /// The `Idempotency-Key` of a call. Calls with an equal key count once.
     pub idempotency_key: Option<Arc<str>>,
@@ -151,7 +152,8 @@ pub struct Participant {
     pub summary: StatementSummary,
 }
 
-/// A run that has ended.
+/// One finished execution of the processes under test: the tables before and after it, the effects
+/// outside the database, and how each process ended.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The tables before the run.

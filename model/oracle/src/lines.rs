@@ -44,7 +44,7 @@ impl Atom {
         }
     }
 
-    /// Returns whether it is a truth value, which MySQL and SQLite store as a number.
+    /// Returns whether this value is a boolean, which MySQL and SQLite store as a number.
     pub(crate) fn is_flag(&self) -> bool {
         let is_truth = |word: &str, truth: bool| {
             word == Value::Bool(truth).to_string() || word == truth.to_string()
@@ -62,7 +62,8 @@ impl Atom {
 /// places.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
-    /// See [`Line::table`].
+    /// The name of the table, for a value in a row. For a response or an output, this is a label
+    /// such as `a response to POST /orders`, and for an effect outside the database it is empty.
     pub(crate) table: Arc<str>,
     /// The column, the part of a response, or the first word of an effect or of a printed line.
     pub(crate) column: Arc<str>,
@@ -72,7 +73,8 @@ pub(crate) struct Place {
     pub(crate) path: String,
 }
 
-/// A value of a row, a part of an answer, or the text of an effect.
+/// One compared value from a run: a column of a row, a part of a response or an output, or the text
+/// of an effect outside the database.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
     pub(crate) column: Arc<str>,
@@ -148,7 +150,8 @@ impl Line {
         self.cells.iter().flat_map(|cell| &cell.atoms)
     }
 
-    /// Returns the cells of an answer or an output, except for a status.
+    /// Returns the parts of a response or an output, without the HTTP status or exit status. The
+    /// result is empty if this describes anything else, such as a row.
     pub(crate) fn contents(&self) -> &[Cell] {
         match self.source {
             Source::Answer(_) => &self.cells[1..],
@@ -351,7 +354,9 @@ impl Splitter<'_> {
         }
     }
 
-    /// Returns a cell for each field of a JSON object, or one for the whole of another body.
+    /// Splits a response body into the values (cells) that are compared. A JSON object whose keys
+    /// all look like fixed field names gives one cell for each field. Any other body is a single
+    /// cell.
     fn body(&self, page: &Arc<str>, body: &str) -> Vec<Cell> {
         let body = body.trim();
         let fields: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(body).ok();

@@ -16,8 +16,8 @@ use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::summary::{Conflict, Conflicts};
 use crate::{AnswerKind, Oracle};
 
-/// A concurrent run, together with the serial runs and the rules for values that it is compared
-/// with.
+/// A concurrent run, together with the serial runs that it is compared with, and the rules for when
+/// two values, such as generated keys or nearby timestamps, count as equal.
 pub(crate) struct Comparison<'a> {
     pub(crate) oracle: &'a Oracle,
     pub(crate) forms: Canonicalizer<'a>,

@@ -89,13 +89,15 @@ fn symptoms(process: &Participant) -> Vec<Symptom> {
     found
 }
 
-/// Returns how often each symptom occurs in a run.
+/// Counts how often each sign of undone work, such as an unhandled error or a swallowed failure of
+/// a write, occurs among the processes of `run`.
 fn count_symptoms(run: &Run) -> BTreeMap<Symptom, i32> {
     let all = run.processes.iter().flat_map(symptoms);
     count(all.map(|symptom| (symptom, 1)))
 }
 
-/// The migrations among the processes of a case, and their effect on the others in the serial runs.
+/// Which of the processes under test are schema migrations, and which failures they cause even when
+/// the processes run one after another.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Migrations {
     groups: BTreeSet<Arc<str>>,
@@ -199,7 +201,8 @@ fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
 }
 
 impl Oracle {
-    /// Returns what the processes of a group have done in the serial runs.
+    /// Returns what each process of `group` has done in each serial run. A group consists of
+    /// identical processes, such as `worker-1` and `worker-2` in the group `worker`.
     fn serial_processes(&self, group: &str) -> impl Iterator<Item = &Participant> {
         let all = self.samples.iter().flat_map(|sample| &sample.processes);
         all.filter(move |process| *process.group == *group)

@@ -74,7 +74,9 @@ pub struct Oracle {
     anchors: Anchors,
     /// The earliest start and the latest end of the serial runs, in microseconds since 1970.
     period: (i64, i64),
-    /// See [`Canonicalizer::erases_times`].
+    /// Whether this oracle judges runs in which the clock has jumped forward. All timestamps within
+    /// the tolerance then count as one value, and numbers that are computed from the time are
+    /// ignored.
     erases_times: bool,
     /// The changed rows, effects and answers of each repetition of the first complete serial run.
     /// The first element is the perturbed run, in which the database generated other keys.
@@ -397,7 +399,8 @@ impl Oracle {
         self.complete().map(needed).fold(least, usize::max)
     }
 
-    /// Returns the complete serial run of `order`, or the first one.
+    /// Returns the first serial run in which all requests and processes have run in the given
+    /// `order`, or in any order if that is `None`.
     fn base(&self, order: Option<&[Arc<str>]>) -> Option<&Sample> {
         let mut complete = self.complete();
         complete.find(|sample| order.is_none_or(|order| sample.order == order))
@@ -653,7 +656,8 @@ impl Oracle {
         self.familiar.contains(&forms.erased_line(line))
     }
 
-    /// Returns whether a run has the rows and the effects of a complete serial run.
+    /// Returns whether `run` has the same rows and external effects, apart from generated values,
+    /// as a serial run in which every request and process has run.
     pub(crate) fn has_serial_data(&self, run: &Run) -> bool {
         let (outcome, forms) = self.outcome(run);
         self.is_complete_data(&forms.form(outcome.data()))

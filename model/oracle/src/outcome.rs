@@ -38,13 +38,15 @@ impl Actor {
         self.answer.kind == AnswerKind::Accepted
     }
 
-    /// Returns the title of its request, or the group of its process.
+    /// Returns the title of the HTTP request, such as `POST /orders`. For a process, returns the
+    /// name that it shares with its identical copies, such as `worker`.
     pub(crate) fn name(&self) -> &str {
         self.class.1.as_ref().unwrap_or(&self.class.0)
     }
 }
 
-/// The rows, effects and answers of a run.
+/// The results by which runs are compared: the changed rows, the effects outside the database, and
+/// the *answers*, which are HTTP responses, exit statuses and outputs.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) lines: Vec<Line>,
@@ -77,7 +79,8 @@ impl Outcome {
         lines.any(|line| line.sign < 0 && *line.table == *table)
     }
 
-    /// Returns the rows and the effects.
+    /// Returns the run's changes to rows and its effects outside the database, without its
+    /// responses, exit statuses and outputs.
     pub(crate) fn data(&self) -> impl Iterator<Item = &Line> + Clone {
         self.lines.iter().filter(|line| line.actor().is_none())
     }

@@ -25,7 +25,8 @@ impl SerialOutcomes {
         &self.tables
     }
 
-    /// Returns whether there are any outcomes. There are none if a process never ends, for example.
+    /// Returns whether the processes could be run one after another, so that their outcomes are
+    /// known. That is impossible if a process never ends, for example.
     pub fn are_known(&self) -> bool {
         self.runs.is_some()
     }
@@ -52,7 +53,8 @@ impl SerialOutcomes {
     }
 }
 
-/// The group of a process, the title of its request, and the summary of its answer.
+/// How one request or process has ended. It consists of the name of the process's group, such as
+/// `worker`, the title of the HTTP request if there is one, and a text such as `exit status 3`.
 type Summary<'a> = (&'a str, Option<&'a str>, &'a str);
 
 fn answers(runs: &[Run]) -> BTreeSet<Vec<Summary<'_>>> {

@@ -30,7 +30,8 @@ pub enum Access {
     Commit(Client, Vec<Table>),
 }
 
-/// The values that one commit has removed from the column and added to it.
+/// The values that one commit has removed from, and added to, the column that is being checked for
+/// a lost update.
 struct Change {
     author: Client,
     removed: Vec<Value>,

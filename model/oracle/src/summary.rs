@@ -21,7 +21,8 @@ pub struct Exchange<'a> {
     pub replies: &'a [QueryResult],
     /// The error of the statement that has failed, if any has.
     pub error: Option<&'a DbError>,
-    /// Whether it is a step of a script that declares its errors to be expected, with `on_error = "continue"`.
+    /// Whether the SQL comes from a step of a script that declares its errors to be expected, with
+    /// `on_error = "continue"`.
     pub accepts_error: bool,
     /// Whether a write has matched a row even if its result reports no affected rows. MySQL reports
     /// that for an `UPDATE` that stores the values which the row already has.
@@ -466,7 +467,7 @@ impl StatementSummary {
         self.writes_to(table).matched > 0
     }
 
-    /// Returns whether it has committed a statement that wrote a row of any table.
+    /// Returns whether the process has committed a statement that wrote a row of any table.
     pub(crate) fn has_written_rows(&self) -> bool {
         self.committed.values().any(|writes| writes.matched > 0)
     }

@@ -15,9 +15,10 @@ pub struct SearchFacts {
     pub uncompared: Option<VacuousReason>,
     /// The name of the first condition that must occur in some run, and has not.
     pub missed_condition: Option<String>,
-    /// Whether something is checked at the end of a run, and no run has ended.
+    /// Whether some property is checked only at the end of a run, but no run has reached its end.
     pub lacks_end: bool,
-    /// Whether a run has waited for a timer of the server, and the clock could not advance.
+    /// Whether a statement was left waiting for a sleep in SQL or for a server timeout, because the
+    /// search was not allowed to advance the clock.
     pub waits_for_frozen_clock: bool,
     /// Whether the processes are expected to compete for a row or a lock.
     pub needs_contention: bool,
@@ -31,8 +32,9 @@ pub struct SearchFacts {
     pub may_have_written: bool,
 }
 
-/// Returns why a search that has found no violation has tested nothing, if that is so. Of several
-/// reasons, it returns the one that can have caused the others.
+/// Returns the reason why a search that found no violation did not really test the code, for
+/// example because no two processes conflicted. Returns `None` if there is no such reason. If
+/// several apply, it returns the one that may have caused the others.
 pub fn vacuity(facts: SearchFacts) -> Option<VacuousReason> {
     if let Some(description) = facts.unexercised {
         return Some(VacuousReason::NotExercised(description));

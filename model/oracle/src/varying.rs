@@ -29,8 +29,9 @@ static PIECE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Returns `first` with [`VARIES`] wherever `second` differs from it. If both are JSON, so is the
-/// result. The same goes for each of their lines.
+/// Returns `first` with the placeholder [`VARIES`] wherever `second` differs from it. If both texts
+/// are JSON, so is the result. Otherwise they are compared line by line, and a line that is JSON in
+/// both remains JSON.
 pub fn mask(first: &Arc<str>, second: &str) -> Arc<str> {
     if **first == *second {
         return Arc::clone(first);

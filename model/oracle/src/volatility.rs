@@ -50,7 +50,7 @@ const FLOAT_TOLERANCE: f64 = 1e-9;
 /// integers are practically never equal by chance.
 const UNIQUE_DIGITS: usize = 9;
 
-/// How a value is compared.
+/// How a value from one run is compared with its counterpart in another run.
 pub(crate) enum Treatment {
     Exact,
     /// The value is a number, and counts as equal to any that is at most this far away.
@@ -81,8 +81,9 @@ pub(crate) struct Volatility {
     /// The locations at which only UUIDs and random-looking words count as generated. A number or a
     /// plain word there, such as `expired`, is compared exactly.
     tokens: BTreeSet<Place>,
-    /// The domains whose values are matched up between runs. The values of other domains are
-    /// ignored.
+    /// The domains (sets of columns and fields that share generated values) whose references are
+    /// checked. Their values may differ between runs, but must occur in the same rows and
+    /// responses. The generated values of other domains are ignored.
     renamed: BTreeSet<usize>,
     /// The locations at which a process writes its own name or ID on the work that it takes, such
     /// as a column `locked_by`. Their generated values are ignored, because concurrent workers may
@@ -424,7 +425,8 @@ impl Volatility {
         }
     }
 
-    /// Returns the generated values that some lines have added to the rows and the effects.
+    /// Returns the generated values, such as keys and tokens, in the added rows and the external
+    /// effects among `lines`, grouped by their location.
     fn stored_values<'a>(&self, lines: &'a [Line]) -> Contents<'a> {
         let mut values = Contents::new();
         let added = lines.iter().filter(|l| l.sign > 0 && l.actor().is_none());

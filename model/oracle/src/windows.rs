@@ -21,7 +21,8 @@ use rowlock_model::sql_text::Verb;
 /// What is wrong with a concurrent run whose outcome matches no serial run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Symptoms {
-    /// The finding of the judge.
+    /// The kind of problem, such as a lost update, and the tables, columns or parts of a response
+    /// that it affects.
     pub finding: Finding,
     /// Whether a request or process had an unhandled error. The kind of the finding does not show
     /// this if something worse has also happened, such as a duplicate row.

@@ -51,7 +51,8 @@ impl Secrets {
     }
 }
 
-/// Decodes the user and the password of the scheme `Basic` (RFC 7617, section 2).
+/// Decodes the user name and the password from the Base64 text of an `Authorization: Basic` header
+/// (RFC 7617, section 2).
 pub(super) fn basic(encoded: &str) -> Option<(String, String)> {
     let bytes = STANDARD_NO_PAD.decode(encoded.trim_end_matches('=')).ok()?;
     let (user, password) = str::from_utf8(&bytes).ok()?.split_once(':')?;

@@ -78,7 +78,7 @@ pub struct Secrets {
 /// A place in a text that shows a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occurrence {
-    /// Its byte range.
+    /// The byte range of the secret in the searched text.
     pub range: Range<usize>,
     tag: Option<Tag>,
 }
@@ -229,7 +229,9 @@ impl Secrets {
         self.add(kind, value, |value| Some(Tag::of(value)), MAX_NESTING);
     }
 
-    /// Adds a value whose name suggests a `kind` of secret, and the secrets within it.
+    /// Adds `value` if it is a secret, and also any secrets within it. `kind` is the kind of secret
+    /// that the value's name suggests, if any. `tag` computes the checksum to show after the mask,
+    /// and `nesting` is how many more levels of embedded JSON may be searched.
     fn add(&mut self, kind: Option<Kind>, value: &str, tag: Tagger, nesting: usize) {
         // Reports show binary data in hexadecimal, with this prefix.
         let value = value.strip_prefix("\\x").unwrap_or(value).trim();

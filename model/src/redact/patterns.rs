@@ -189,7 +189,8 @@ fn has_port(scheme: &str, text: &str) -> bool {
     path.len() < text.len() && path.starts_with(['/', '?']) && (is_web || has_query())
 }
 
-/// Returns the password that follows the keyword at `key`, if there is one.
+/// Returns the byte range of the password that follows a keyword such as `password`, as in
+/// `password=x` or `"password": "x"`. `key` is the byte range of the keyword.
 fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
     let after = &text[key.end..];
     // An object in JavaScript or Ruby, as in the source code that a report quotes.
@@ -296,7 +297,8 @@ fn is_cut(text: &[u8]) -> bool {
     after.is_some_and(|after| after.first().is_none_or(u8::is_ascii_whitespace))
 }
 
-/// Returns the value at `start`, which ends with its word or at the next parameter of a URL.
+/// Returns the byte range of the unquoted value that begins at byte `start`. The value extends to
+/// the end of the word, or to the next parameter of a connection string, such as `&user=`.
 fn unquoted_value(text: &str, start: usize) -> Range<usize> {
     let rest = &text[start..];
     let starts_parameter = |at: usize| {

@@ -40,7 +40,7 @@ impl Token {
     }
 }
 
-/// A column of an `INSERT`.
+/// A column in the column list of an `INSERT`, with the kind of secret that it may contain.
 struct Target<'a> {
     kind: Option<Kind>,
     name: &'a str,
@@ -227,7 +227,8 @@ impl Secrets {
     }
 }
 
-/// Splits SQL into tokens, without comments, qualifiers and the casts of PostgreSQL.
+/// Splits SQL into tokens, and replaces each placeholder with its value from `arguments`. Comments,
+/// PostgreSQL's casts, and qualifiers such as the `t.` in `t.name` are omitted.
 fn tokenize(sql: &str, arguments: &[Value], dialect: Dialect) -> Vec<Token> {
     let is_mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let argument =

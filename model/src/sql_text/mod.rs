@@ -79,9 +79,9 @@ pub(crate) fn first_statement(sql: &str, dialect: Dialect) -> usize {
 
 /// The position of a statement in a script.
 struct Extent {
-    /// From the first token to the last one before the semicolon.
+    /// The byte range from the statement's first token to its last one before the semicolon.
     tokens: Range<usize>,
-    /// From the end of the previous statement through the semicolon.
+    /// The byte range from the end of the previous statement through this statement's semicolon.
     whole: Range<usize>,
 }
 
@@ -157,7 +157,9 @@ impl ProgramTracker {
         matches!(self, ProgramTracker::Program(depth) if *depth > 0)
     }
 
-    /// Like [`feed`](Self::feed) for PostgreSQL, whose only unquoted body is `BEGIN ATOMIC .. END`.
+    /// Updates the block nesting depth with the first word of `rest`, which is the remaining text
+    /// of a PostgreSQL script. Only `BEGIN ATOMIC .. END` starts a stored program here, because
+    /// every other function body is a quoted string.
     fn feed_postgres(&mut self, rest: &str) {
         let first = word(rest);
         let is = |keyword: &str| first.eq_ignore_ascii_case(keyword);
@@ -171,7 +173,9 @@ impl ProgramTracker {
         }
     }
 
-    /// Updates the state with the leading word of `rest`, if there is one.
+    /// Examines the first word of `rest`, which is the remaining text of the script, to track
+    /// whether the statement creates a stored program, and how many `BEGIN` and `CASE` blocks are
+    /// open.
     fn feed(&mut self, rest: &str) {
         let is = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
         let first_word = word(rest);

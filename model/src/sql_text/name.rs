@@ -31,9 +31,9 @@ pub struct TableName {
 }
 
 impl TableName {
-    /// Returns whether it can refer to `table`, which is an unquoted `name` or `schema.name`.
-    ///
-    /// The search path is not known, so schemas are compared only if both sides have one.
+    /// Returns whether this name can refer to `table`, which is an unquoted `name` or
+    /// `schema.name`. The search path is not known, so schemas are compared only if both sides have
+    /// one.
     pub fn matches(&self, table: &str) -> bool {
         let is_qualified = |(at, _): (usize, &str)| {
             let schema = self.schema.as_ref();

@@ -93,12 +93,12 @@ impl<'a> Statement<'a> {
         self.sql
     }
 
-    /// Returns the dialect in which it was read.
+    /// Returns the SQL dialect with which the statement was split into tokens.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    /// Returns its tokens, of which there is at least one.
+    /// Returns the statement's tokens, of which there is at least one.
     pub fn tokens(&self) -> &[Token] {
         &self.tokens
     }
@@ -330,15 +330,17 @@ impl<'a> Statement<'a> {
         })
     }
 
-    /// Returns whether it calls a function of this name, in any case and schema.
+    /// Returns whether the statement calls a function of this name, ignoring case and any schema
+    /// prefix.
     pub fn calls(&self, function: &str) -> bool {
         self.functions()
             .any(|(name, _)| name.eq_ignore_ascii_case(function))
     }
 
-    /// Iterates over its calls of the functions that take an advisory lock (PostgreSQL manual, "Advisory Lock
-    /// Functions"; MySQL manual, "Locking Functions"). Each item tells whether the function can return false or 0
-    /// instead of getting the lock, and has the position of its first argument.
+    /// Iterates over the statement's calls of functions that take an advisory lock (PostgreSQL
+    /// manual, "Advisory Lock Functions"; MySQL manual, "Locking Functions"). Each item is whether
+    /// the function can return without the lock, as `pg_try_advisory_lock` can, and the token
+    /// position of its first argument.
     pub fn advisory_locks(&self) -> impl Iterator<Item = (bool, usize)> {
         self.functions().filter_map(|(name, at)| {
             let may_fail = match fold(name).trim_end_matches("_shared") {
@@ -386,8 +388,8 @@ impl<'a> Statement<'a> {
         has_table && is_selected
     }
 
-    /// Returns whether it creates, changes or drops an object of the schema that is not declared
-    /// temporary.
+    /// Returns whether the statement creates, alters or drops a schema object, such as a table,
+    /// that is not declared temporary.
     pub fn changes_schema(&self) -> bool {
         self.changes_schema_at(0)
     }
@@ -397,8 +399,8 @@ impl<'a> Statement<'a> {
             && !self.is(at + 1, &["temp", "temporary", "local", "global"])
     }
 
-    /// Returns whether it [changes the schema](Self::changes_schema), or is a `DO` block with a command
-    /// that does.
+    /// Returns whether the statement [changes the schema](Self::changes_schema), or is a `DO` block
+    /// with a command that does.
     pub fn has_schema_change(&self) -> bool {
         if !self.is(0, &["do"]) {
             return self.changes_schema();
@@ -440,8 +442,9 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Returns whether it commits or rolls back the whole transaction, even if `AND CHAIN` then starts
-    /// the next one. Only the commands of [`transaction_control`](Self::transaction_control) count.
+    /// Returns whether the statement commits or rolls back the whole transaction, even if
+    /// `AND CHAIN` then starts the next one. Implicit commits and the commands of a two-phase
+    /// commit are not recognized.
     pub fn ends_transaction(&self) -> bool {
         matches!(
             self.transaction_control(),

@@ -30,7 +30,7 @@ impl Token {
         }
     }
 
-    /// Returns whether it is this word, which must be in lowercase.
+    /// Returns whether this token is the unquoted word `word`, which must be given in lowercase.
     pub fn is(&self, word: &str) -> bool {
         self.word() == Some(word)
     }

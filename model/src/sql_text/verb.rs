@@ -60,7 +60,7 @@ impl Verb {
         found.map_or(Verb::Other, |(_, verb)| *verb)
     }
 
-    /// Returns its keyword in uppercase. [`Other`](Verb::Other) has an empty one.
+    /// Returns the command's keyword in uppercase, or an empty string for [`Other`](Verb::Other).
     pub fn keyword(self) -> &'static str {
         let found = KEYWORDS.iter().find(|(_, verb)| *verb == self);
         found.map_or("", |(keyword, _)| keyword)

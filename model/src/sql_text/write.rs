@@ -6,9 +6,9 @@ use crate::Dialect;
 /// A command that writes to a table, as a whole statement or inside `WITH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The command.
+    /// The kind of write, such as `INSERT` or `DELETE`.
     pub verb: Verb,
-    /// Its target, which may be a view.
+    /// The table or view that the command writes to.
     pub table: TableName,
     /// The position of the command among the tokens of the statement.
     pub position: usize,
@@ -87,7 +87,8 @@ impl Statement<'_> {
         at
     }
 
-    /// Returns the position of the first table after the command at a position.
+    /// Returns the token position of the first table name after the command keyword at the position
+    /// `command`, such as that of `job` in `INSERT INTO job`.
     pub(super) fn target_position(&self, command: usize) -> usize {
         let at = self.skip_modifiers(command + 1);
         if self.is(at, &["into", "from", "table"]) {

@@ -20,8 +20,8 @@ use super::capture::Captured;
 use super::shape::{names, statements};
 use super::state::State;
 
-/// Runs the statements of a schema and then those of its rows in an empty database, and returns the
-/// error of each.
+/// A callback that runs two lists of statements in an empty database: first those that create the
+/// schema, and then those that insert the rows. It returns each statement's error, if any.
 pub(super) type Load<'a, E> =
     &'a mut dyn FnMut(&[&str], &[&str]) -> Result<Vec<Option<DbError>>, E>;
 
@@ -177,7 +177,8 @@ impl Adaptation {
         add_first_error(&mut self.unfilled, table, error)
     }
 
-    /// Returns the tables that are left out, each with its error.
+    /// Returns the tables that are omitted because the server has rejected their definitions or
+    /// their rows, each with its error message.
     fn omitted(&self) -> impl Iterator<Item = (&String, &String)> {
         self.undefined.iter().chain(&self.unfilled)
     }

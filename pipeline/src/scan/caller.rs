@@ -21,15 +21,17 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Returns whether a real caller might prevent a race by holding a lock. `blame` has the race's
-    /// stale reads, each with the statement that relied on it.
+    /// Returns whether the application code that normally calls this function might prevent a race
+    /// by holding a lock. `blame` has the race's stale reads, each paired with the statement that
+    /// relied on it.
     ///
-    /// This is the case if the function is internal, or if the race depends on the queries with
-    /// which the scan has loaded the arguments, since a real caller could load those with a lock.
-    /// The race depends on them if every pair in `blame` includes such a query, and is assumed to
-    /// if `blame` is empty. It also does if a call could not start when the two ran one after
-    /// another ([`MISSING_ROW`] among `serial_answers`), because only the scan's query has noticed
-    /// the missing row.
+    /// The result is true if `is_internal` is set. If the scan has loaded the function's arguments
+    /// with its own queries, which a real caller could do with a lock, it is also true in two other
+    /// cases:
+    ///
+    /// * Every pair in `blame` includes such a query, or `blame` is empty.
+    /// * Such a query found no row when the two calls ran one after another, so that one call could
+    ///   not start ([`MISSING_ROW`] is among `serial_answers`).
     pub(super) fn is_assumed_by(&self, blame: &[Blame], serial_answers: &[String]) -> bool {
         let Some((function, line)) = &self.loads_at else {
             return self.is_internal;

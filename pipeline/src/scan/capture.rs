@@ -86,8 +86,8 @@ pub(crate) struct Captured {
     pub(super) role: Role,
 }
 
-/// How a request relates to the [selection](super::selection) of the requests to race, which the
-/// scan makes after the first run of the tests.
+/// Whether a request was [selected](super::selection) for racing, and with which priority. The scan
+/// makes that selection after the first run of the tests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Role {
     /// Identifies the same request in the notes from the first run of the tests.

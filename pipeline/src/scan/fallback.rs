@@ -41,8 +41,9 @@ impl Mismatch {
 
     /// Returns the problems with the initial database that may have caused the error of a probe,
     /// which is a run of requests one after another. `is_new` is whether this thread has neither
-    /// loaded nor adapted the schema before. There are none if the scan has computed the rows in
-    /// order to approach a limit such as a quota, because the server may rightly reject such rows.
+    /// loaded nor adapted the schema before. The result is empty if the scan has computed the rows
+    /// in order to approach a limit such as a quota, because the server may rightly reject such
+    /// rows.
     pub(super) fn of_probe(
         error: Option<&ProxyError>,
         spec: &RaceSpec,

@@ -119,10 +119,12 @@ fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool)
     low
 }
 
-/// Handles a request whose test is already just before a limit: sent twice in a row (`twice`), it
-/// is rejected the second time. Returns the race of that request against itself, if that race was
-/// not planned because a similar request of another test had been raced. Only the first such
-/// request among similar ones gets this extra race.
+/// Handles a request whose test already starts just before a limit such as a quota, so that the
+/// second of two consecutive copies (`twice`) is rejected.
+///
+/// Returns the race of that request against itself, if the planner has omitted it because a similar
+/// request of another test had been raced. Among similar requests, only the first one that is at a
+/// limit gets this extra race.
 pub(super) fn in_test(
     prober: &Prober<'_, '_>,
     probe: &ProbeSpec,
@@ -283,9 +285,10 @@ impl Search<'_, '_, '_> {
         probed.is_some_and(|probed| self.is_usual(&probed, 0))
     }
 
-    /// Examines the result of a request that was sent after very many extrapolated ones. Returns
-    /// false if it has behaved as usual, so that there is no limit, or if an earlier race already
-    /// covers the limit that it has hit. Returns true if there is no result.
+    /// Returns whether the request may have a limit, such as a quota, that no earlier race covers.
+    /// `distant` is the result of sending it to a database that simulates very many earlier
+    /// requests. If it has behaved as usual even there, it has no limit. If `distant` is `None`, a
+    /// limit cannot be ruled out, so the result is true.
     fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
         distant.is_none_or(|probed| {
             let key = race_key("limit", self.spec, &probed.turns[0]);

@@ -37,7 +37,7 @@ pub(super) struct Analysis {
 /// What the first run of the tests has shown about one request that writes.
 #[derive(Debug)]
 pub(super) struct Note {
-    /// Its method and its route.
+    /// The request's method and route, such as `POST /orders/{id}/refund`.
     pub(super) endpoint: String,
     pub(super) is_call: bool,
     pub(super) analysis: Arc<Analysis>,
@@ -46,7 +46,7 @@ pub(super) struct Note {
     pub(super) environment: String,
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(super) functions: BTreeSet<String>,
-    /// Why it cannot be raced, if that is known already.
+    /// Why the request cannot be raced, if that is known already.
     pub(super) obstacle: Option<Reason>,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Notes {
     /// In a scan of a pull request, the changed functions that any request has run, whether or not
     /// that request writes.
     pub(super) functions: BTreeSet<String>,
-    /// The numbers of tests, requests and calls.
+    /// A report that only holds the numbers of tests, HTTP requests and direct function calls.
     counts: ScanReport,
     /// The endpoints of the requests that have succeeded.
     successful_routes: BTreeSet<String>,
@@ -222,7 +222,7 @@ impl Notes {
         }
     }
 
-    /// Returns the names of some tests.
+    /// Returns the names of the tests with these indexes in `self.tests`.
     pub(super) fn names<'a, C: FromIterator<&'a str>>(
         &'a self,
         tests: impl IntoIterator<Item = usize>,

@@ -69,10 +69,10 @@ pub(super) struct Agenda<'a> {
 }
 
 impl Agenda<'_> {
-    /// Plans the runs of the test suite for this agenda. Each has the tests to run, which of their
-    /// races to plan, and the order of those races. The caller removes from each run the tests that
-    /// an earlier run has finished, so the last is usually empty for a small agenda.
-    /// `has_own_budget` is whether the user has set a time limit.
+    /// Plans the runs of the test suite that are needed to race `self.tests`. Each entry has the
+    /// tests to run, which of their races to plan, and the order of those races. The caller removes
+    /// from each run the tests that an earlier run has finished, so the last run is usually empty
+    /// if there are few requests. `has_own_budget` is whether the user has set a time limit.
     fn passes(
         &self,
         has_named_tests: bool,
@@ -129,7 +129,8 @@ pub(super) struct Progress {
 }
 
 impl Remarks {
-    /// Adds the remarks to a report. If the report already has a `problem`, it keeps that one.
+    /// Adds the problem and the notes from a run of the tests to a report. If the report already
+    /// has a `problem`, it keeps that one.
     pub(super) fn add_to(self, report: &mut ScanReport) {
         report.problem = report.problem.take().or(self.problem);
         for note in self.notes {

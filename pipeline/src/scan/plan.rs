@@ -26,8 +26,9 @@ use pairs::Pairs;
 pub(super) enum Depth {
     /// Only the races of each request against a copy of itself.
     Copies,
-    /// Also the races between different requests, and the preliminary runs (*probes*) that look for
-    /// races at a limit or with other values.
+    /// The races of each request against a copy of itself, and those between different requests.
+    /// Also the preliminary runs (*probes*) that look for races just before a limit such as a
+    /// quota, or against a copy of a request with other values.
     All,
 }
 
@@ -42,14 +43,15 @@ pub(super) struct Planner<'a> {
     /// The requests whose race against a copy of themselves has been planned. Their tests may run
     /// once more for the other races, and this race must not be planned again then.
     copied: BTreeSet<NoteId>,
-    /// The [`identity`] of each distinct request that can be sent again, and whether it is a direct
-    /// call of a function.
+    /// One entry for each group of similar requests that can be sent again: the key that they share
+    /// ([`identity`]), and whether they are direct calls of a function.
     distinct: BTreeSet<(String, bool)>,
     /// The requests for which a search for further races (a *probe*) has been planned. Each is a
-    /// hash of its identity, the tables and columns that it uses, and its test's settings.
+    /// hash of the key that it shares with similar requests (`identity`), the tables and columns
+    /// that it uses, and its test's settings.
     probed: BTreeSet<u64>,
-    /// The planned searches for races at a limit or with other values, until `take_probes` returns
-    /// them.
+    /// The planned searches for races just before a limit such as a quota or against a copy of a
+    /// request with other values, until `take_probes` returns them.
     probes: Vec<ProbeSpec>,
     /// The requests that write but cannot be sent again, keyed by their route and their statements.
     /// They are grouped into similar requests only at the end, because that needs the names of
@@ -190,9 +192,10 @@ impl<'a> Planner<'a> {
         Planner { only, ..self }
     }
 
-    /// Returns whether the restriction in `self.only` permits a race. With `is_probe`, returns
-    /// instead whether it permits searching from this race for one at a limit or with other values.
-    /// That requires a race of that type in `self.only`.
+    /// Returns whether a race may be planned, given that `self.only` can restrict the scan to the
+    /// routes of certain earlier races. With `is_probe`, returns instead whether the scan may
+    /// search from this race for one just before a limit such as a quota, or against a copy with
+    /// other values. The matching race in `self.only` must then be of one of those two types.
     fn admits(&self, race: &Race, is_probe: bool) -> bool {
         let is_repeated = |other: &Race| {
             let needs_probe = other.basis.limit.is_some() || other.basis.has_rival();
@@ -205,8 +208,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the planner's part of the report: the numbers of distinct requests, a skipped race
     /// for each request that could never be sent again, and remarks on the pairs that were not
-    /// raced. `unraced` has the pairs that were tried speculatively and had to be skipped, each
-    /// with its reason.
+    /// raced. `unraced` has the pairs that were planned without knowing whether both requests can
+    /// start from the same rows, and then had to be skipped, each with its reason.
     pub(super) fn report(&self, unraced: &[(Race, String)]) -> ScanReport {
         let mut distinct = self.distinct.clone();
         let mut races = Vec::new();
@@ -275,9 +278,10 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the race of a request against a copy of itself, unless the request is not selected
-    /// or a similar one has been raced. With `Depth::All`, it may also plan a search for races at a
-    /// limit or with other values. `values` are the values that the requests of the test have sent
-    /// so far, some of which that search may replace.
+    /// or a similar one has been raced. With `Depth::All`, it may also plan a search for races just
+    /// before a limit such as a quota or against a copy of a request with other values. `values`
+    /// are the values that the requests of the test have sent so far, some of which that search may
+    /// replace.
     fn against_itself(
         &mut self,
         test: &Origin,
@@ -328,8 +332,8 @@ impl<'a> Planner<'a> {
         is_wanted.then_some(spec)
     }
 
-    /// Returns the searches for races at a limit or with other values (*probes*) that have been
-    /// planned since the last call.
+    /// Returns the searches for races just before a limit such as a quota or against a copy of a
+    /// request with other values (*probes*) that have been planned since the last call.
     pub(super) fn take_probes(&mut self) -> Vec<ProbeSpec> {
         std::mem::take(&mut self.probes)
     }

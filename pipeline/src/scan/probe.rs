@@ -22,18 +22,19 @@ use super::{limit, lock, reason_for, rival};
 use crate::run::Failure;
 use crate::supervise;
 
-/// The maximum number of rows that a request may change if the scan is to look for its races at a
-/// limit or with other values. Matching the rows of two requests takes quadratic time.
+/// The maximum number of rows that a request may change if the scan is to look for its races just
+/// before a limit such as a quota or against a copy of a request with other values. Matching the
+/// rows of two requests takes quadratic time.
 const CHANGED_ROWS_MAX: usize = 256;
 
 /// The time limit of each run in the search for further races of a request. It is this constant,
 /// plus this multiple of the time that the first such run took.
 const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
 
-/// Returns a key with which duplicates among the additional races are detected. `kind` is `limit`
-/// or `rival`. Two races have the same key if their requests are similar, and if the deciding
-/// request (`turn`), such as the one that exceeded the limit, got the same status and used the same
-/// tables and columns.
+/// Returns a key for detecting duplicate races. `kind` is `limit` for a race just before a limit
+/// such as a quota, or `rival` for one against a copy of the request with other values. Two races
+/// have the same key if their requests are similar, and if the deciding request (`turn`), such as
+/// the one that exceeded the limit, got the same status and used the same tables and columns.
 pub(super) fn race_key(kind: &str, spec: &RaceSpec, turn: &ProbedTurn) -> u64 {
     let statements = turn.statements.iter().map(|statement| &*statement.sql);
     let outline = outline(statements, &spec.state.vocabulary);
@@ -62,8 +63,9 @@ pub(super) struct Prober<'a, 'b> {
     /// The time limit of each further run. It is set after the first run has shown how long the
     /// request normally takes.
     patience: Option<Duration>,
-    /// Whether a run has failed or timed out. No further runs are made then, because they would
-    /// probably fail too, and the search for a limit must not mistake such a failure for the limit.
+    /// Whether a run has failed or timed out. The current search then makes no further runs,
+    /// because they would probably fail too, and the search for a limit must not mistake such a
+    /// failure for the limit. The search for races with other values clears this flag first.
     is_stopped: bool,
     pub(super) gap: Option<Gap>,
     /// The numbers of runs and of server starts that the search for this request's further races
@@ -108,8 +110,8 @@ impl Prober<'_, '_> {
         None
     }
 
-    /// Returns whether the search for an earlier request has already produced an additional race
-    /// with this [key](race_key).
+    /// Returns whether a race with this [key](race_key) would be a duplicate, because it has
+    /// already been derived from an earlier, similar request.
     pub(super) fn is_reserved(&self, key: u64) -> bool {
         lock(self.racer.context.results).is_reserved(key, self.assignment.position)
     }

@@ -49,7 +49,7 @@ struct Host<'a> {
 
 #[derive(Serialize)]
 struct Greeting<'a> {
-    /// The value of `--on`.
+    /// The kind of database on which the races run, if the user has named one with `--on`.
     database: Option<&'static str>,
     /// The seccomp filter that a [`PausedFork`] installs, so that Rowlock can intercept the system
     /// calls of its children. It is `None` if this system does not support that.
@@ -160,9 +160,10 @@ struct Request {
     #[serde(default)]
     environment: String,
     state: Option<usize>,
-    /// The socket of its [`PausedFork`].
+    /// The socket of the paused copy of the test process that can execute this request again (a
+    /// [`PausedFork`]).
     socket: Option<PathBuf>,
-    /// The reason for which it cannot be raced.
+    /// Why the request cannot be raced, if it cannot.
     skip: Option<String>,
     /// What the user can do about the reason in `skip`.
     remedy: Option<String>,
@@ -218,7 +219,8 @@ enum Question<'a> {
     Query { sql: &'a str },
     /// Asks for the URL of the tests' database.
     Url,
-    /// Asks for the [`Models`] in a database of this kind.
+    /// Asks for the SQL that creates the tables of the application's ORM models in a database of
+    /// this kind. The reply is a [`Models`].
     Schema { database: &'a str },
 }
 
@@ -237,7 +239,8 @@ impl Client {
         self.0.get_mut().write_all(line.as_bytes())
     }
 
-    /// Returns `None` if the connection has been closed.
+    /// Reads the next message from the test runner's plugin, which is one line of JSON. Returns
+    /// `None` if the connection has been closed.
     fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;

@@ -414,8 +414,9 @@ fn repetition<'a>(
     }
 }
 
-/// Replaces the findings of some races by those of their repetitions, if these are complete and
-/// have any.
+/// Replaces the findings of each of `races` in `report` by those from a second search of the same
+/// race, which are in `repeated`. A race keeps its findings if the second search was incomplete or
+/// found nothing.
 fn replace_results(report: &mut ScanReport, races: &[Race], repeated: ScanReport) {
     report.cost += repeated.cost;
     for first in report

@@ -20,10 +20,11 @@ use crate::run::Failure;
 /// further races with such a process get no full search, in order to limit memory.
 const MAX_RESUMED: usize = 200;
 
-/// The searches for races at a limit or with other values (*probes*) normally run last. Those of a
-/// test that must finish its races before its teardown cannot be postponed. Under
-/// [`Order::BriefCopiesFirst`], they may run only until the time budget divided by this number is
-/// spent, which leaves time for the other tests.
+/// Limits the share of the time budget for *probes* that cannot be postponed. A probe is a search
+/// for further races, such as one just before a quota is used up. Probes normally run last, but
+/// some tests must finish their races before their teardown. Under [`Order::BriefCopiesFirst`], the
+/// probes of such tests may run only until the time budget divided by this number is spent, which
+/// leaves time for the other tests.
 const EARLY_PROBES_DIVISOR: u32 = 4;
 
 /// How long the test suite waits after it has added the races of a test.
@@ -39,7 +40,8 @@ pub(crate) enum Wait {
 }
 
 /// The order in which the races and probes from one run of the tests are executed. A *probe* is a
-/// search for further races, at a limit or with other values.
+/// search for further races, just before a limit such as a quota or against a copy of a request
+/// with other values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Order {
     /// All work runs in the order of planning, so no request has to wait for long.
@@ -59,8 +61,8 @@ pub(super) enum Order {
 /// are at `(7, 1)`, `(7, 2)` and so on.
 pub(super) type Position = (usize, usize);
 
-/// An entry of the queue: either a race, or a *probe*, which looks for further races of a request
-/// at a limit or with other values.
+/// An entry of the queue: either a race, or a *probe*. A probe looks for further races of a
+/// request, just before a limit such as a quota or against a copy with other values.
 pub(super) enum Work {
     Race(RaceSpec),
     Probe(ProbeSpec),
@@ -90,13 +92,15 @@ enum Priority {
     /// The full search of a race between two different requests, after a brief first search without
     /// a new error.
     ResumedPair(Reverse<u32>),
-    /// A search for races at a limit or with other values, and the races that it finds, if the time
-    /// budget is expected to suffice for all work.
+    /// A search for further races, such as one just before a quota is used up, and the races that
+    /// it finds. It has this priority under `Order::CopiesFirst` with a time budget, and
+    /// `LateProbe` otherwise.
     Probe,
     /// The first search of a race between two different requests of one test.
     Pair,
-    /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain): it has a direct call,
-    /// requests from two tests, replaced values, or rows at a limit.
+    /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain): it has a direct call of
+    /// a function, requests from two tests, a copy of a request with other values, or initial rows
+    /// from just before a limit such as a quota.
     Extra,
     LateProbe,
 }

@@ -299,7 +299,9 @@ impl<'a> Racer<'a> {
         Ok(case)
     }
 
-    /// Starts the server for a case, unless the simulator is to be used.
+    /// Starts or connects to the real database server for `case`, and returns its proxy. Returns
+    /// `None` if the simulator is to be used, either by the user's choice or as a fallback because
+    /// no server could be started.
     fn open(&self, case: &Case) -> Result<Option<Proxy>, Failure> {
         let check = &self.context.options.check;
         let target = match &check.real {
@@ -505,8 +507,9 @@ impl RaceAttempt<'_> {
         Ok(Ok(found.verdict_without_violations()))
     }
 
-    /// Adds each [`reported`] violation of a search to the race's report. A violation that a
-    /// comment or the baseline accepts is added without its counterexample.
+    /// Adds the violations of a search to the race's report, apart from those that [`reported`]
+    /// filters out. A violation that the user has accepted, in a source comment or the baseline
+    /// file, is added without its counterexample.
     fn add_occurrences(
         &mut self,
         selected: &SelectedCase<'_>,

@@ -242,8 +242,8 @@ fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
     }
 }
 
-/// Returns a case that only serves to set up the database for the recording, with the user's setup
-/// command and files.
+/// Returns a `Case` that is never checked. It only carries the user's setup command and files,
+/// which prepare the database on which the requests are recorded.
 fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure> {
     let dialect = options.database.unwrap_or(Dialect::Postgres);
     let scenario = ProgramScenario {

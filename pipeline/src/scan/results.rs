@@ -29,7 +29,8 @@ pub(super) enum Gap {
 }
 
 impl Gap {
-    /// Returns the remark on the requests to these routes, of which there is at least one.
+    /// Returns the report's note that the scan could not look for additional races of `routes`,
+    /// with `self` as the reason. `routes` must not be empty.
     fn note(self, routes: &BTreeSet<String>) -> String {
         let cause = match self {
             Gap::OutOfTime => "the time limit of the scan was too short",
@@ -53,15 +54,17 @@ impl Gap {
 /// requests, and then its position in the order of planning.
 type Rank = (FindingKind, bool, bool, Position);
 
-/// The results of the races and probes that have ended so far.
+/// The results that a scan has collected so far, from its races and from its searches for further
+/// races (*probes*).
 #[derive(Default)]
 pub(super) struct Results {
     reports: BTreeMap<Position, RaceReport>,
-    /// The races between two different requests that were tried speculatively and had to be
-    /// skipped, each with its reason. They appear only in a remark, and are not counted as skipped.
+    /// The races between two different requests that were planned without knowing whether both can
+    /// start from the same rows, and then had to be skipped, each with its reason. They appear only
+    /// in a remark, and are not counted as skipped.
     pub(super) unraced: Vec<(Race, String)>,
-    /// The routes for which the scan could not look for races at a limit or with other values,
-    /// grouped by the reason.
+    /// The routes for which the scan could not look for races just before a limit such as a quota
+    /// or against a copy of a request with other values, grouped by the reason.
     gaps: BTreeMap<Gap, BTreeSet<String>>,
     /// A skipped race for each search for further races (*probe*) that a restriction of this
     /// machine has prevented. It is a placeholder for the races that the probe might have found,
@@ -71,9 +74,9 @@ pub(super) struct Results {
     /// in the key separates the races against a copy with other values, because the report may show
     /// such a violation even if it is not the most severe.
     fixed: BTreeMap<(FindingKey, bool), Rank>,
-    /// The key of each additional race, at a limit or with other values, with the position of the
-    /// earliest planned search that has produced it. This keeps similar requests from adding the
-    /// same race again.
+    /// The key of each additional race, just before a limit such as a quota or against a copy of a
+    /// request with other values, with the position of the earliest planned search that has
+    /// produced it. This keeps similar requests from adding the same race again.
     reserved: BTreeMap<u64, Position>,
     announced: BTreeSet<FindingKey>,
     pub(super) cost: Cost,
@@ -171,8 +174,8 @@ impl Results {
         self.reports.insert(at, report);
     }
 
-    /// Reports a race as skipped if the queue has cancelled it after a fatal error. A cancelled
-    /// probe is not reported.
+    /// Reports a race as skipped if the queue has canceled it after a fatal error. A canceled
+    /// search for further races (`Work::Probe`) is not reported.
     pub(super) fn cancel(&mut self, at: Position, work: Work) {
         if let Work::Race(spec) = work {
             self.store(at, &spec, spec.skipped(Reason::Interrupted));
@@ -196,7 +199,8 @@ impl Results {
         self.gaps.entry(gap).or_default().extend(routes);
     }
 
-    /// Adds the results to the report of the planner.
+    /// Adds the race reports, the notes and the costs to `report`, which comes from
+    /// `Planner::report`.
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
         for mut probe in self.denied_probes.into_values() {

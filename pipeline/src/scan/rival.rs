@@ -29,8 +29,9 @@ use super::race::Probed;
 use super::spec::{ProbeSpec, RaceSpec};
 
 /// Returns the races of a request against its *rival*, which is a copy with other values, as from a
-/// second user. There is one from the test's rows if the two compete for the same rows, and one
-/// just before a limit if only different values can reach that.
+/// second user. If the two compete for the same rows, one race starts from the test's database. If
+/// only requests with different values can reach a limit such as a quota, another race starts just
+/// before that limit.
 ///
 /// `twice` is the result of sending the request and an exact copy one after another. `has_limit` is
 /// whether exact copies already reach a limit.

@@ -55,8 +55,9 @@ impl RowSecurity {
         filtered.map(|(name, _)| name.as_str())
     }
 
-    /// Adds to a dump of the schema the statements that subject the owner to the policies of the
-    /// tests.
+    /// Returns a dump of the schema with added statements that create the roles of its row-level
+    /// security policies, and apply to the tables' owner the policies that apply to the tests. That
+    /// is needed because the requests of a race connect as the owner.
     pub(super) fn apply_to(&self, dump: &str) -> String {
         let mut script = String::new();
         for (role, is_member) in &self.roles {

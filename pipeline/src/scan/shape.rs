@@ -54,7 +54,8 @@ impl Vocabulary {
         }
     }
 
-    /// Adds the [definitions](Self::definitions) from the script that creates the tables.
+    /// Stores for each table a hash of the statements in the schema `script` that define it,
+    /// including its constraints, indexes and triggers.
     pub(super) fn defined_by(mut self, script: &str, dialect: Dialect) -> Vocabulary {
         for sql in statements(script, dialect) {
             let subjects = BTreeSet::from_iter(names(head(sql, dialect), dialect));

@@ -182,7 +182,8 @@ impl RaceSpec {
         Ok(case)
     }
 
-    /// Returns the scenario of a case whose setup is `script`.
+    /// Wraps `case` in a `Scenario` that is named after this race's test and routes, and makes the
+    /// SQL in `script` the setup of that case.
     pub(super) fn scenario(&self, mut case: Case, script: &str) -> Scenario {
         case.setup = Setup::from_files(&[Source::new("the schema", script)], case.database);
         let race = &self.race;

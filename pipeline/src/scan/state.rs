@@ -99,7 +99,7 @@ pub(super) struct LargeTable {
     /// the same, the rows need not be read again.
     version: u64,
     script: Arc<str>,
-    /// A hash of the script.
+    /// A hash of `script`, the SQL that inserts the table's rows.
     pub(super) fingerprint: u64,
 }
 
@@ -258,8 +258,8 @@ impl States {
         }))
     }
 
-    /// Reads only the schema, for [`vocabulary`](Self::vocabulary). It fails as
-    /// [`read`](Self::read) does.
+    /// Reads the schema without any rows, so that [`vocabulary`](Self::vocabulary) can return its
+    /// table and column names. It fails as [`read`](Self::read) does.
     pub(super) fn read_vocabulary(
         &self,
         dialect: Dialect,
@@ -269,7 +269,8 @@ impl States {
         self.read_tables(dialect, source, additions.setup).map(drop)
     }
 
-    /// Returns the catalog, the database of the races, and the schema for that database.
+    /// Reads the structure of the tests' database. Returns its list of tables, the kind of database
+    /// on which the races will run, and the schema in that database's dialect.
     fn read_tables(
         &self,
         dialect: Dialect,

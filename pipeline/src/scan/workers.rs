@@ -33,7 +33,8 @@ pub(crate) struct Scan<'a> {
     planner: Mutex<Planner<'a>>,
     queue: Mutex<Queue>,
     changed: Condvar,
-    /// A thread that holds this lock must not lock the queue.
+    /// The results of the races that have ended. A thread that holds this lock must not lock the
+    /// queue.
     results: Mutex<Results>,
 }
 
@@ -43,7 +44,8 @@ pub(super) struct Protection(Arc<Scanning>);
 
 impl Protection {
     /// Fails if races could change the user's files, and the user has not agreed to that. Also
-    /// fails as [`check`](Self::check) does.
+    /// fails if a service that the application may connect to has turned out to be a database
+    /// server.
     pub(super) fn begin(options: &ScanOptions) -> Result<Protection, Failure> {
         rowlock_program::is_confined().map_err(|error| Failure::Usage(error.to_string()))?;
         let protection = Protection::of_services(options);

@@ -15,13 +15,15 @@ use crate::error::from_io;
 #[derive(Debug)]
 pub(crate) struct AsyncBackend {
     backend: DbSession,
-    /// A duplicate of the socket that is only polled, so it may also be a TCP socket. Registering an
-    /// `AsyncFd` would need `unsafe`.
+    /// A duplicate of the connection's socket, with which tokio waits until the socket is ready. No
+    /// data is transferred through it, so the type `UnixStream` also works for a TCP socket.
+    /// Registering an `AsyncFd` instead would need `unsafe`.
     readiness: UnixStream,
 }
 
 impl AsyncBackend {
-    /// Runs `log_in`, which blocks, on another thread.
+    /// Opens a connection by running the blocking function `log_in` on another thread, and
+    /// registers its socket with the current tokio runtime.
     pub(crate) async fn open(
         log_in: impl FnOnce() -> Result<DbSession, DbError> + Send + 'static,
     ) -> Result<AsyncBackend, DbError> {

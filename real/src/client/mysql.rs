@@ -248,7 +248,8 @@ impl DbSession {
         }
     }
 
-    /// Sends the next packet of the handshake, which is short enough for one chunk.
+    /// Sends `body` as the answer to the handshake packet `received`. It must be shorter than 16
+    /// MiB, because it is not split into several packets.
     fn answer(&mut self, received: &Packet, body: &[u8]) {
         let mut header = (body.len() as u32).to_le_bytes();
         header[3] = received.sequence.wrapping_add(1);
@@ -279,7 +280,8 @@ impl DbSession {
         batch.error.take().map_or(Ok(batch), Err)
     }
 
-    /// Implements [`DbSession::query`].
+    /// Runs `sql` on MySQL or MariaDB, with its placeholders replaced by `args` as literals, and
+    /// waits for the last result.
     pub(crate) fn query_mysql(
         &mut self,
         sql: &str,

@@ -46,7 +46,7 @@ fn tunes_client(name: &str) -> bool {
     known.any(|known| letters(known) == name)
 }
 
-/// A decoded part of a URL.
+/// A connection parameter from a URL, such as `host` or `sslmode`, after percent-decoding.
 struct Parameter {
     name: String,
     value: String,

@@ -71,8 +71,9 @@ pub(crate) fn mysql_delays(tables: &QueryResult, deletes: &DeleteTriggers) -> Ve
 }
 
 impl LiveHarness {
-    /// Adds random delays to writes. The delays only make races more likely, so a server that
-    /// rejects them runs without.
+    /// Adds triggers that delay each write by a random time, which makes races more likely. The
+    /// delays are optional, so it is not an error if the server rejects the triggers. Does nothing
+    /// on SQLite.
     fn add_delays(&mut self) -> Result<(), HarnessError> {
         let statements = match self.dialect() {
             Dialect::Postgres => vec![POSTGRES_DELAYS.to_owned()],

@@ -270,7 +270,8 @@ impl Gates {
         ))
     }
 
-    /// Records that a session starts a new statement.
+    /// Forgets the points at which the session's previous statement has paused, because the session
+    /// is starting a new statement.
     pub(crate) fn begin_statement(&mut self, session: SessionId) {
         self.passed.retain(|(other, _)| *other != session);
     }

@@ -29,7 +29,7 @@ const CANNOT_PAUSE: &str = "cannot pause a statement between metadata locks";
 /// of Rowlock's own sessions has got such a lock.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far a statement has come toward its pause.
+/// How close a statement is to the metadata lock at which Rowlock is to pause it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     /// The statement is an `ALTER TABLE` that is to pause at its final lock, after it has built the
@@ -52,7 +52,8 @@ struct Pause {
     progress: Progress,
 }
 
-/// The means of pausing one statement at a time between metadata locks.
+/// Pauses a MySQL or MariaDB statement between two of its metadata locks, by holding a conflicting
+/// lock in another session. Only one statement can be paused at a time.
 #[derive(Debug)]
 pub(crate) struct MetadataGate {
     /// The session that keeps a table open in a transaction, so that the statement to be paused has

@@ -88,7 +88,8 @@ impl Default for DeadlockTimeouts {
     }
 }
 
-/// The ID of the harness's own sessions that pause statements.
+/// The placeholder ID of the sessions in which the harness holds locks in order to pause the
+/// statements under test.
 const KEEPER: SessionId = SessionId(u8::MAX);
 
 /// Runs schedules on a live server. Dropping it stops everything that it started.
@@ -140,7 +141,7 @@ macro_rules! on {
 // Declared here because it uses the macro.
 mod preempt;
 
-/// A session of the harness.
+/// A database session that the harness has opened for a client, with its request in flight, if any.
 #[derive(Debug)]
 struct SessionSlot {
     session: LiveSession,

@@ -15,11 +15,12 @@ use super::{LiveHarness, with_context};
 /// PostgreSQL's `in_failed_sql_transaction`.
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
-/// The plans to force, and the progress of forcing them in the current run.
+/// The query plans that a schedule requires the server to use, and the state needed to force them
+/// in the current run.
 #[derive(Debug, Default)]
 pub(super) struct ForcedPlans {
     pub(super) requested: Vec<PlanChoice>,
-    /// The statements of the run that every session must have cached.
+    /// The statements whose query plans every session must cache before the run sends them.
     pub(super) cached: Vec<Statement>,
     /// The number of times that a run sends a statement which is to use a cached plan.
     pub(super) announced: usize,
@@ -35,7 +36,8 @@ pub(super) struct ForcedPlans {
 }
 
 impl ForcedPlans {
-    /// Starts a run, and returns `setup` followed by the setup that the plans need.
+    /// Resets this state for a new run. Returns the scripts in `setup`, followed by any further
+    /// setup statements that are needed to force the requested query plans.
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
         self.unsent = self.announced;
@@ -52,7 +54,10 @@ impl ForcedPlans {
         setup.iter().chain(extra).cloned().collect()
     }
 
-    /// Returns the statements to send before `statement`, and the statement to send in its place.
+    /// Determines how to force the requested query plan for `statement`. Returns the statements to
+    /// send first, which also undo the settings of the session's previous forced plan, and the
+    /// statement to send in place of `statement`. A plan that cannot be forced is added to
+    /// `unforced`.
     fn rewrite(
         &mut self,
         session: SessionId,

@@ -45,7 +45,8 @@ pub(crate) struct PostgresHarness {
     /// The suspended backends. Declared first so that they resume before the server stops, since
     /// shutdown waits for them.
     suspended: SuspendedBackends,
-    /// The backends that are suspended until another session has run.
+    /// The backends that are briefly suspended with a signal, so that another session is the first
+    /// to run when a lock is released.
     deferred: SuspendedBackends,
     // Field order matters: sessions must be dropped before their server.
     observer: Option<PostgresConn>,
@@ -371,8 +372,9 @@ impl PostgresHarness {
         }
     }
 
-    /// Additionally suspends these backends until [`resume_deferred`](Self::resume_deferred) is
-    /// called.
+    /// Suspends these backends until [`resume_deferred`](Self::resume_deferred) is called, so that
+    /// another session runs first. Backends that `suspend` has already stopped are left alone. Does
+    /// nothing if backends cannot be suspended.
     pub(super) fn defer(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         let mut backends = backends.to_vec();
         backends.retain(|backend| !self.suspended.contains(*backend));
@@ -383,7 +385,8 @@ impl PostgresHarness {
         }
     }
 
-    /// Resumes the deferred backends and returns whether there were any.
+    /// Resumes the backends that `defer` has suspended to let another session run first. Returns
+    /// whether there were any.
     pub(super) fn resume_deferred(&mut self) -> bool {
         let any = !self.deferred.is_empty();
         self.deferred.resume(|_| true);

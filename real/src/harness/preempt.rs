@@ -70,8 +70,9 @@ impl LiveHarness {
         })
     }
 
-    /// Handles the `result` of a session's request, and sends the next part of a split statement.
-    /// Returns the result for the client once there is one.
+    /// Handles the `result` of a session's request. If the statement is being sent in several parts
+    /// in order to pause it, this moves on to the next part, and returns the client's result only
+    /// after the last one. Otherwise it returns `result` unchanged.
     pub(super) fn advance_split(
         &mut self,
         session: SessionId,

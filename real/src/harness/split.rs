@@ -21,12 +21,12 @@ enum Part {
     Statement,
     /// The statements of the client's script that precede the pause.
     Head,
-    /// A statement of the replay, whose result the client sees only if it fails.
+    /// A statement that Rowlock adds, such as `BEGIN`. The client sees its result only if it fails.
     Helper(&'static str),
     Pause,
 }
 
-/// The next action of the harness for a split statement.
+/// What the harness must do next for a statement that it sends in several parts.
 #[derive(Debug)]
 pub(super) enum Next {
     Send(Statement),
@@ -35,7 +35,8 @@ pub(super) enum Next {
     Done(StatementResult),
 }
 
-/// A statement that is being sent in parts.
+/// A statement that is sent in several parts, so that it can be paused between them. For example, a
+/// pause before an implicit commit is `BEGIN`, the statement, the pause, and `COMMIT`.
 #[derive(Debug)]
 pub(super) struct SplitStatement {
     /// The client's statement, or the part of its script that follows the pause.
@@ -61,8 +62,9 @@ impl SplitStatement {
         }
     }
 
-    /// Plans the parts that pause `statement` at `point`, which must be
-    /// [supported](Self::supports). Returns `None` if the point is inside a trigger or a routine.
+    /// Divides `statement` into the parts to send before and after a pause at `point`, which must
+    /// be [supported](Self::supports). Returns `None` if the point is inside a trigger or a
+    /// routine.
     pub(super) fn new(
         statement: &Statement,
         point: &PreemptionPoint,
@@ -121,7 +123,9 @@ impl SplitStatement {
         }
     }
 
-    /// Plans the parts that pause a script between two of its statements.
+    /// Divides a script in two, in order to pause it between the statements that `point` selects.
+    /// If PostgreSQL would run the script in one implicit transaction, this adds `BEGIN` and
+    /// `COMMIT`. Returns `None` if the script has too few statements.
     fn script(
         script: &Statement,
         point: &PreemptionPoint,
@@ -149,8 +153,9 @@ impl SplitStatement {
         ))
     }
 
-    /// Plans the parts that pause the first change of the journal mode in `script` after it has read
-    /// the file.
+    /// Divides a SQLite script in order to imitate a pause inside its first
+    /// `PRAGMA journal_mode = ...`, after that has read the database file. The pragma is preceded
+    /// by an added read and the pause. Returns `None` if the script has no such pragma.
     fn journal_switch(script: &Statement, point: &PreemptionPoint) -> Option<SplitStatement> {
         let mut statements = sql_text::Statement::batch(&script.sql, Dialect::Sqlite);
         let (start, mode) = statements.find_map(|statement| {
@@ -192,7 +197,7 @@ impl SplitStatement {
         self.point.kind != PointKind::Statement && !matches!(&*keyword, "CALL" | "DO")
     }
 
-    /// Returns the point if the statement is paused.
+    /// Returns the point at which the statement is currently paused, or `None` if it is not paused.
     pub(super) fn paused_at(&self) -> Option<&PreemptionPoint> {
         (self.current == Some(Part::Pause)).then_some(&self.point)
     }
@@ -219,7 +224,8 @@ impl SplitStatement {
         }
     }
 
-    /// Moves on to the next part.
+    /// Moves on to the next part of the statement, and returns what the harness must do: send SQL,
+    /// pause, or give the client its result.
     pub(super) fn advance(&mut self) -> Next {
         self.current = self.rest.pop_front();
         match self.current {

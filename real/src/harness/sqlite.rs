@@ -171,8 +171,9 @@ impl SqliteHarness {
         self.has_read_clock |= CLOCK_FUNCTIONS.iter().any(|name| text.contains(name));
     }
 
-    /// Advances the clock of the busy timeouts. Real time passes only if SQL could notice it, by
-    /// comparing the clock with an earlier reading.
+    /// Advances the virtual clock against which busy timeouts are measured. This also sleeps in
+    /// real time if SQL in this run may have read the real clock, or if the sessions use SQLite's
+    /// own busy handler.
     pub(super) fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
         if let Some(file) = &self.file {
             file.advance(by);

@@ -61,7 +61,7 @@ fn blocking_mode(stage: LockStage, held: &[&str]) -> &'static str {
         .unwrap_or("ACCESS EXCLUSIVE")
 }
 
-/// A statement that is to pause, or has paused.
+/// A session whose statement is to pause between two table locks, or has paused there.
 #[derive(Debug)]
 struct Pause {
     session: SessionId,
@@ -69,7 +69,8 @@ struct Pause {
     point: PreemptionPoint,
 }
 
-/// The means of pausing statements between table locks in one run. Dropping it lets them continue.
+/// Pauses PostgreSQL statements between two of their table locks, by blocking them with a
+/// conflicting lock and then suspending their backends. Dropping it lets them continue.
 #[derive(Debug)]
 pub(crate) struct TableGate {
     suspended: SuspendedBackends,

@@ -158,7 +158,7 @@ impl MySqlTarget {
     }
 }
 
-/// The connection of a session.
+/// An asynchronous client connection to a MySQL or MariaDB server.
 #[derive(Debug)]
 pub(crate) struct MySqlConn {
     backend: AsyncBackend,
@@ -217,7 +217,8 @@ impl MySqlConn {
         }
     }
 
-    /// Returns the text to send to this server for `sql`.
+    /// Returns `sql` as it must be sent to this server. A sandboxed session may not run
+    /// `SET GLOBAL`, so harmless uses of it are rewritten as calls of a privileged procedure.
     fn adapt(&self, sql: &str) -> String {
         match self.sandbox {
             Sandbox::On => sandbox::mysql::delegate(sql, self.dialect).into_owned(),

@@ -12,12 +12,13 @@ use rowlock_mysql_packets::Packet;
 use crate::mysql::decode::Format;
 use crate::mysql::packet;
 
-/// The form of a reply.
+/// The sequence of packets with which a MySQL server is expected to reply to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     /// OK packets and result sets.
     Results(Format),
-    /// `COM_STMT_PREPARE_OK` and its definitions.
+    /// `COM_STMT_PREPARE_OK`, followed by the definitions of the statement's parameters and
+    /// columns.
     Prepared,
     /// One packet.
     Single,
@@ -118,7 +119,8 @@ impl Reply {
         texts.any(|text| text.starts_with(LABEL) && !text.ends_with(b"0"))
     }
 
-    /// Decodes the complete reply to `sql`, which was sent with the status `before`.
+    /// Decodes the complete reply to `sql`. `before` is the session's transaction status before
+    /// `sql` was sent.
     pub(crate) fn decode(&self, sql: &str, before: TransactionStatus) -> BatchResult {
         if let Form::Results(format) = self.form {
             let statements = sql_text::statements(sql, Dialect::MySql).into_iter();

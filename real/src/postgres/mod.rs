@@ -176,7 +176,8 @@ impl PostgresTarget {
         )
     }
 
-    /// Returns the text to send to this server for `sql`.
+    /// Returns `sql` as it must be sent to this server. On a sandboxed server, statements such as
+    /// `CREATE EXTENSION` and `CREATE ROLE` are rewritten to work without superuser rights.
     pub(crate) fn adapt<'a>(&self, sql: &'a str) -> Cow<'a, str> {
         match self.sandbox {
             Sandbox::On => sandbox::postgres::delegate(sql),
@@ -184,7 +185,8 @@ impl PostgresTarget {
         }
     }
 
-    /// Logs in with the parameters of a session, and blocks until the server is ready.
+    /// Opens a connection with the settings that the decoding of results relies on, and blocks
+    /// until the server is ready.
     pub(crate) fn log_in(&self) -> Result<DbSession, DbError> {
         let name = self
             .application_name
@@ -250,7 +252,7 @@ impl Caching {
     }
 }
 
-/// The connection of a session.
+/// An asynchronous client connection to a PostgreSQL server.
 #[derive(Debug)]
 pub(crate) struct PostgresConn {
     backend: AsyncBackend,

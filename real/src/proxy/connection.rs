@@ -357,7 +357,7 @@ impl Connection {
         }
     }
 
-    /// Records the settings that a statement may change.
+    /// Records the isolation levels and timeouts that `statement` may set in this session.
     pub(crate) fn note_settings(&mut self, statement: &Statement) {
         let dialect = self.dialect();
         self.settings.read(&statement.sql, &statement.args, dialect);

@@ -30,7 +30,8 @@ pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
 #[derive(Debug)]
 pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
-    /// A connection to another database, which exists only on a throwaway PostgreSQL server.
+    /// A superuser session with which the database under test is copied and recreated. It is
+    /// connected to a different database, and exists only on a temporary PostgreSQL server.
     pub(super) admin: RefCell<Option<DbSession>>,
     /// A copy of the initial rows, from which the tables can be restored. It is `None` while a run
     /// has taken the copy, and if restoring the rows is not enough to reset the database.

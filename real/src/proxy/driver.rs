@@ -32,8 +32,9 @@ use crate::halt::{Halt, Interrupt, Retry, check_interrupt};
 /// The maximum time that a program may compute without becoming idle.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The minimum time between two runs for their equal reactions to count as proof that a program is
-/// deterministic. It exceeds a second, so that even a timestamp in whole seconds would differ.
+/// The minimum time between two runs in which a program behaves the same, for that to count as
+/// proof that it is deterministic. It exceeds a second, so that even a timestamp in whole seconds
+/// would differ.
 pub(crate) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
 
 /// The maximum total size, in bytes, of the program behavior that is recorded for reuse in later
@@ -267,7 +268,8 @@ impl Histories {
         self.nodes.len() - 1
     }
 
-    /// Returns the root of the trie that the processes of `group` share.
+    /// Returns the index of the root node of the trie that records the behavior of the identical
+    /// processes in `group`. Creates the node if necessary.
     pub(super) fn root(&mut self, group: &Arc<str>) -> usize {
         if let Some(root) = self.roots.get(group) {
             return *root;
@@ -277,7 +279,9 @@ impl Histories {
         root
     }
 
-    /// Records a new edge and returns its node, unless the trie is full.
+    /// Records a program's `reaction` to the input in `edge` as a new child of the node `parent`,
+    /// and returns the child's index. Returns `None` if the recordings have reached their size
+    /// limit.
     fn extend(&mut self, parent: usize, edge: Edge, reaction: &Reaction) -> Option<usize> {
         if self.bytes > MAX_RECORDED_BYTES {
             return None;
@@ -357,7 +361,8 @@ pub(crate) struct ProgramDriver {
     pub(crate) history: Vec<Exchange>,
 }
 
-/// An input of a program, and its reaction.
+/// An input that a program has received, such as a reply of the database, and what the program has
+/// done in response.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     edge: Edge,
@@ -397,7 +402,8 @@ fn collect_events(
 }
 
 impl ProgramDriver {
-    /// Returns whether the program may wait for something other than the proxy.
+    /// Returns whether the program has access to the network or to services. If so, it may be
+    /// waiting for one of those when it appears idle.
     pub(crate) fn may_use_network(&self) -> bool {
         self.allows_network || self.program.has_services()
     }
@@ -573,7 +579,8 @@ impl ProgramDriver {
         Ok(())
     }
 
-    /// Stops recording and reusing reactions for the rest of this run.
+    /// Stops recording the program's behavior, and replaying it from earlier runs, for the rest of
+    /// this run. The real program is started if necessary, and gets the inputs that it has missed.
     pub(crate) fn leave_trie(
         &mut self,
         histories: &mut Histories,

@@ -160,7 +160,8 @@ pub(crate) struct Policy {
     /// The indexes of the processes whose programs do not start with the run, but only when the
     /// caller calls `Execution::start_late`.
     pub(crate) late_starts: Vec<usize>,
-    /// The seed of each process. Without one, a program has real randomness and real timers.
+    /// The seed for the random numbers of each process, by its index. A program without a seed has
+    /// real randomness and real timers.
     pub(crate) seeds: Vec<u64>,
     /// Whether the programs run with a logger that reports the call stack of each statement.
     pub(crate) logs_stacks: bool,
@@ -177,7 +178,8 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    /// Returns the values that the database sees in place of those of a process.
+    /// Returns the substitutions that the proxy applies to the traffic of `process`, such as
+    /// replacing one email address with another. They are empty if none are configured.
     pub(super) fn swap(&self, process: usize) -> Swap {
         self.swaps.get(process).cloned().unwrap_or_default()
     }
@@ -393,7 +395,8 @@ impl<'a> Execution<'a> {
         (ProcessId(process as u8), RequestId(member.requests - 1))
     }
 
-    /// Sends the held request of a connection to the server, and waits until everything is idle.
+    /// Sends the request that the proxy has held back on the connection `at` to the server. Then
+    /// waits until every process is idle or blocked.
     pub(crate) fn release(&mut self, at: usize) -> Result<(), Halt> {
         self.connections[at].was_released = true;
         self.start(at, true);
@@ -418,7 +421,9 @@ impl<'a> Execution<'a> {
         self.connections[at].start(request);
     }
 
-    /// Breaks a connection while its held request is in flight.
+    /// Breaks the connection `at` as an injected fault, and gives its client a connection error.
+    /// `loss` selects whether the client's pending request never runs, runs now, or runs later.
+    /// Does nothing if the proxy holds no request of this connection.
     pub(crate) fn lose(&mut self, at: usize, loss: Loss) -> Result<(), Halt> {
         let Some(mut request) = self.connections[at].held.take() else {
             return Ok(());
@@ -690,7 +695,8 @@ impl<'a> Execution<'a> {
         labels
     }
 
-    /// Records outcomes and passes replies to the clients. Returns whether there were any replies.
+    /// Records which requests have completed or become blocked, and passes the server's replies to
+    /// the clients. Returns whether there were any replies.
     pub(crate) fn deliver(&mut self) -> Result<bool, Halt> {
         let mut completed: Vec<(usize, Running)> = Vec::new();
         for at in 0..self.connections.len() {

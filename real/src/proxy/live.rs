@@ -61,7 +61,8 @@ pub struct Sent {
     pub is_prepared_only: bool,
 }
 
-/// A function that is called before a statement is released. It must not [advance](Live::advance).
+/// A callback that sees each statement before the proxy forwards it to the server. It must not call
+/// [`advance`](Live::advance).
 type Inspect<'a, 'b> = &'a mut dyn FnMut(&mut Live<'b>, &Sent);
 
 impl<'a> Live<'a> {
@@ -189,14 +190,17 @@ impl<'a> Live<'a> {
             .is_some_and(|instance| instance.is_idle().unwrap_or(false))
     }
 
-    /// Returns the database that a program has used so far.
+    /// Returns which kind of database a program has been seen to use so far, for example whether it
+    /// has connected to the proxy.
     pub fn database_use(&mut self, program: ProgramId) -> DatabaseUse {
         self.instance(program)
             .map_or(DatabaseUse::Unknown, |instance| instance.database_use())
     }
 
-    /// Declares that a program has finished starting. From now on, it counts as a failure if the
-    /// program's confinement denies it a change. See [`Instance::begin_work`].
+    /// Declares that a program has finished starting. From now on, the run is invalid if the
+    /// program attempts a change that Rowlock denies, such as a write to a protected file. During
+    /// startup that is tolerated, because runtimes try to write logs and caches that they do not
+    /// need. See [`Instance::begin_work`].
     pub fn begin_work(&mut self, program: ProgramId) {
         if let Some(instance) = self.instance(program) {
             instance.begin_work();
@@ -211,7 +215,8 @@ impl<'a> Live<'a> {
             .unwrap_or_default()
     }
 
-    /// Returns the instance of a program that has started.
+    /// Returns the handle to a program's operating system process, or `None` if the program has not
+    /// started.
     pub fn instance(&mut self, program: ProgramId) -> Option<&mut Instance> {
         self.run.members[program.0].instance_mut()
     }

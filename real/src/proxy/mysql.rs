@@ -52,7 +52,8 @@ pub(super) fn isolation_sql(level: Isolation) -> String {
 pub(crate) struct Session {
     /// The packets for the client.
     pub(super) outbox: Outbox,
-    /// `None` until the client has answered the greeting.
+    /// The options with which the client has logged in, or `None` until it has answered the
+    /// server's greeting.
     pub(crate) login: Option<Login>,
     /// The name of the database that the session really uses on the server. It replaces the
     /// database name that the client has given in its handshake.

@@ -37,8 +37,8 @@ impl Others {
 }
 
 impl Database {
-    /// Like [`set_up`](Self::set_up), on a temporary server. The setup may create databases, and programs
-    /// can then connect to them.
+    /// Runs the setup of `case` in an empty database, and allows it to create further databases, to
+    /// which programs can then connect. The server must be a temporary one.
     pub(super) fn set_up_with_others(
         &mut self,
         case: &Case,

@@ -45,7 +45,7 @@ pub(crate) enum Phase {
 struct Scripted {
     script: Script,
     state: ScriptState,
-    /// The action that is in progress.
+    /// The action that the script is currently performing, such as a statement or a sleep.
     current: Option<NextAction>,
     skew_micros: i64,
     counts_found_rows: bool,
@@ -88,8 +88,9 @@ pub(crate) struct Member {
     /// The error that has stopped the process's script, because the failed step is configured
     /// neither to continue nor to retry after that error.
     pub(crate) unhandled_error: Option<DbError>,
-    /// The events that the properties define for this process. They are evaluated on each line that
-    /// the process reports, and on each of its HTTP responses.
+    /// The definitions of the application events that the properties count for this process. They
+    /// are matched against each line that the process reports to Rowlock, and each of its HTTP
+    /// responses.
     pub(super) events: Arc<[Event]>,
     pub(crate) server: Server,
     pub(crate) reports: Reports,
@@ -192,7 +193,8 @@ impl Member {
         steps.find(|step| step.name == name)
     }
 
-    /// Returns the current step if it does not handle `error`.
+    /// Returns the current step of the process's script, unless that step is configured to continue
+    /// or to retry after `error`.
     fn step_stopped_by(&self, error: &DbError) -> Option<&Step> {
         let step = self.current_step()?;
         let is_expected = step.continue_on_error

@@ -25,7 +25,7 @@ const STATEMENT_COMMANDS: [u8; 5] = [0x17, 0x18, 0x19, 0x1a, 0x1c];
 /// A request and the server's reply.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    /// The number of the connection.
+    /// The index, among the connections of the run, of the one on which the request was sent.
     pub connection: usize,
     /// The label of the process that has sent the request, such as `worker-1`.
     pub actor: Arc<str>,
@@ -38,13 +38,14 @@ pub struct Exchange {
     /// Whether the request starts to execute a statement, instead of only preparing one, for
     /// example. If so, `result` contains the rows of that statement.
     pub executes: bool,
-    /// The reply.
+    /// The server's decoded reply to the request.
     pub result: BatchResult,
     /// Whether the request has waited for a lock of another session.
     pub has_waited: bool,
 }
 
-/// Something that happens in a run on a server.
+/// One item in the recording of a run on a real server, from which the run can be repeated on
+/// another server.
 #[derive(Clone, Debug)]
 pub enum Entry {
     /// The connection with this number opens. The bytes are its handshake and its initial settings.
@@ -63,7 +64,8 @@ pub enum Entry {
     Tables(Vec<Table>),
 }
 
-/// An entry, and the period in which it happened, in microseconds since 1970-01-01 UTC.
+/// A recorded item, such as a request, with its start and end times in microseconds since
+/// 1970-01-01 UTC.
 pub type TimedEntry = (Entry, RangeInclusive<i64>);
 
 /// Returns the time in microseconds since 1970-01-01 UTC.
@@ -72,7 +74,8 @@ pub(crate) fn now_micros() -> i64 {
     now.unwrap_or_default().as_micros() as i64
 }
 
-/// The entries that have been recorded so far.
+/// The connections, requests and replies of a run so far, in a form that can be repeated on another
+/// server.
 #[derive(Debug, Default)]
 pub(crate) struct Recording {
     pub(super) entries: Vec<TimedEntry>,
@@ -200,7 +203,8 @@ impl Execution<'_> {
     }
 }
 
-/// Returns the entries that have been recorded, and starts a new recording.
+/// Returns the traffic that has been recorded on `database`, and starts a new recording. An
+/// `Entry::Close` is appended for each connection that is still open.
 pub(crate) fn take_entries(database: &Database) -> Vec<TimedEntry> {
     let recording = database.recording.replace(Some(Recording::default()));
     let Recording {

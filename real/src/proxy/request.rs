@@ -27,7 +27,8 @@ pub(crate) const FIRST_USER_OID: u32 = 16_384;
 const MAX_STARTUP_LENGTH: usize = 10_004;
 const MAX_LENGTH: usize = 1 << 30;
 
-/// Something that a client has sent in full.
+/// A protocol message, or a group of messages, that the proxy has completely received from a
+/// client.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(crate) enum Incoming {
@@ -113,7 +114,8 @@ struct Portal {
 }
 
 impl Prepared {
-    /// Returns the message that prepares `sql` with the same parameters.
+    /// Returns a `Parse` message that prepares `sql` under `name`, with the parameter types of this
+    /// prepared statement.
     fn parse_message(&self, name: &str, sql: &str) -> Vec<u8> {
         let mut parse = [c_string(name), c_string(sql)].concat();
         parse.extend((self.parameter_types.len() as u16).to_be_bytes());
@@ -140,7 +142,8 @@ impl Portal {
     }
 }
 
-/// The client's side of a connection.
+/// The proxy's state for decoding the messages of one client connection: the bytes that have not
+/// been processed yet, and the client's prepared statements and portals.
 #[derive(Debug, Default)]
 pub(crate) struct Frontend {
     pub(crate) buffer: Vec<u8>,
@@ -150,7 +153,8 @@ pub(crate) struct Frontend {
     pub(crate) copy: Option<RequestEnd>,
     pub(crate) statements: BTreeMap<String, Prepared>,
     portals: BTreeMap<String, Portal>,
-    /// The values that the database sees in place of the client's.
+    /// The substitutions that the proxy applies to this client's strings, so that the database sees
+    /// another email address, for example.
     pub(crate) swap: Swap,
 }
 
@@ -169,8 +173,9 @@ impl Frontend {
         named.map(|(_, prepared)| &*prepared.sql)
     }
 
-    /// Returns the message that prepares a statement of the client again, with the text that `replace`
-    /// may return for it.
+    /// Returns a `Parse` message that prepares the client's statement `name` again, or `None` if
+    /// there is no such statement. `replace` gets the SQL text, and returns a new text or `None` to
+    /// keep it.
     pub(crate) fn parse_message(
         &self,
         name: &str,

@@ -56,7 +56,8 @@ SELECT oid::text, relname::text, oid::regclass::text,
 FROM pg_class c WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't'
 ORDER BY c.oid";
 
-/// Generates the queries that return the statements that restore the sequences.
+/// A query that generates one further query for each sequence. Running that query returns a
+/// `SELECT setval(...)` statement, which can later restore the sequence to its current state.
 const POSTGRES_SEQUENCES: &str = "
 SELECT format('SELECT format(''SELECT setval(%%L, %%s, %%L);'', %L, last_value, is_called) FROM %s',
     seqrelid::regclass, seqrelid::regclass) FROM pg_sequence";
@@ -162,7 +163,8 @@ impl SavedRows {
         })
     }
 
-    /// Drops the copies, and waits until they are gone.
+    /// Drops the temporary tables that hold the saved rows, by closing their session and waiting
+    /// for it to end.
     pub(crate) fn discard(mut self) {
         self.session.close(CLOSE_TIMEOUT);
     }

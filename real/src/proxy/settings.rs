@@ -99,7 +99,8 @@ impl Settings {
         timeouts.collect()
     }
 
-    /// Adds what `other` may have set.
+    /// Extends this summary with the isolation levels and timeouts that are possible according to
+    /// `other`.
     pub(crate) fn merge(&mut self, other: Settings) {
         self.may_keep_snapshot |= other.may_keep_snapshot;
         self.may_exceed_snapshots |= other.may_exceed_snapshots;
@@ -166,7 +167,8 @@ impl Settings {
         }
     }
 
-    /// Records what some statements, or the body of a stored program, may set.
+    /// Records the isolation levels and timeouts that `sql` may set. `sql` is any number of
+    /// statements, or the body of a stored program.
     pub(crate) fn read(&mut self, sql: &str, args: &[Value], dialect: Dialect) {
         let mut code = self.read_batch(sql, args, dialect);
         while let Some(sql) = code.pop() {

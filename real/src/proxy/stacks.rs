@@ -70,7 +70,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the call stack of each event that has one.
+    /// Returns the application's call stack for each event of the run whose stack can be found, by
+    /// the index of the event. This may run the programs again in order to log their stacks.
     pub(crate) fn stacks(&self) -> BTreeMap<usize, CallStack> {
         if let Some(file) = &self.file {
             return file.stacks.clone();

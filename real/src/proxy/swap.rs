@@ -47,7 +47,8 @@ fn word_positions(text: &[u8]) -> Vec<usize> {
 pub struct Phrase(Vec<u8>);
 
 impl Phrase {
-    /// Returns the phrase of a value.
+    /// Extracts the letters and digits of `value` in lowercase, so that `Jane's Key` becomes
+    /// `janeskey`.
     pub fn of(value: &str) -> Phrase {
         let bytes = value.as_bytes();
         let positions = word_positions(bytes).into_iter();

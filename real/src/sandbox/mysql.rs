@@ -113,7 +113,8 @@ pub(crate) fn statements(flavor: Flavor, secret: &Secret) -> Vec<String> {
     .into()
 }
 
-/// Records an error that the sandbox may have caused.
+/// Sets the flag that `sandbox_has_denied` returns if the sandbox may have caused `error`, as with
+/// a missing privilege.
 pub(crate) fn observe(error: &DbError) {
     if DENIALS.contains(&&*error.code) {
         record_denial();
@@ -142,7 +143,9 @@ pub(crate) fn delegate(sql: &str, dialect: Dialect) -> Cow<'_, str> {
     })
 }
 
-/// Parses `name = value`, and returns the value as an argument of the procedure.
+/// Parses the `name = value` of a `SET GLOBAL` statement. Returns the name, and the value as an SQL
+/// argument for the privileged procedure that sets the variable. Returns `None` if the sandbox does
+/// not allow that variable, or if there are several assignments.
 fn assignment(cursor: &mut Cursor<'_>) -> Option<(String, String)> {
     let name = cursor.next()?.to_ascii_lowercase();
     if !VARIABLES.contains(&&*name) || !(cursor.eat("=") || cursor.eat(": =")) {

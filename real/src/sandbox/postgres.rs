@@ -93,7 +93,8 @@ END $$;
     )
 }
 
-/// Records a message of the server if it is an error that the sandbox may have caused.
+/// Sets the flag that `sandbox_has_denied` returns if `received` is an error about a missing
+/// privilege, which the sandbox may have caused.
 pub(crate) fn observe(received: &Message) {
     // A row that violates a row security policy gets the same SQLSTATE. That error would also occur
     // in production, so the sandbox is not its cause.
@@ -105,7 +106,8 @@ pub(crate) fn observe(received: &Message) {
     }
 }
 
-/// Rewrites the statements of `sql` that work differently without a superuser.
+/// Rewrites the `CREATE EXTENSION`, `CREATE ROLE` and `CREATE USER` statements in `sql` where that
+/// is needed for them to work in a sandboxed session, which has no superuser rights.
 pub(crate) fn delegate(sql: &str) -> Cow<'_, str> {
     replace_statements(sql, Dialect::Postgres, |cursor| {
         if cursor.eat("CREATE EXTENSION") {

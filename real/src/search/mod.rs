@@ -113,7 +113,8 @@ impl SearchResult {
         })
     }
 
-    /// Returns the outcomes of the serial runs and their errors, if the search has needed them.
+    /// Returns the outcomes and the database errors of the runs in which the processes ran one
+    /// after another, or `None` if the search made no such run.
     pub fn serial_outcomes(&self) -> Option<(SerialOutcomes, Errors)> {
         self.serial.outcomes()
     }
@@ -182,7 +183,8 @@ impl Proxy {
         })
     }
 
-    /// Searches a case with a change, starting from the setup of the last search.
+    /// Applies the candidate fix `trial` and searches the case again, starting from the database
+    /// setup of the last search.
     ///
     /// # Errors
     /// As for [`explore`](Self::explore). It also fails if a statement fails that the trial has
@@ -304,7 +306,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Does `work` with a runner that applies the change of a trial.
+    /// Calls `work` with a runner that applies the candidate fix `trial`. The fix's setup statement
+    /// is added to the setup of the database, and the statements of the processes are rewritten.
     fn with_change<T>(
         &mut self,
         options: &SearchOptions<'_>,
@@ -323,7 +326,8 @@ impl Proxy {
     }
 }
 
-/// Does `work` with a runner for a search. A limit is reported as unsupported.
+/// Creates a runner that executes the case of `options` on `database`, and passes it to `work`. If
+/// `work` reaches a limit, the error is `ProxyError::Unsupported`.
 fn with_runner<T>(
     database: &mut Database,
     options: &SearchOptions<'_>,

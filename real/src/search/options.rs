@@ -24,11 +24,12 @@ use crate::proxy::Swap;
 /// A case, and the way in which it is searched.
 #[derive(Clone, Copy)]
 pub struct SearchOptions<'a> {
-    /// The case.
+    /// The scenario to check, for one database and one isolation level.
     pub case: &'a Case,
-    /// The limits.
+    /// The limits, such as the number of steps in a run, at which the search gives up with the
+    /// verdict `incomplete`.
     pub limits: SearchLimits,
-    /// The orders to cover.
+    /// Which interleavings of the processes' statements the search tries.
     pub orders: Orders,
     /// Whether to continue after a violation of a built-in check, in order to find further races.
     /// Such a violation is then reported only if a second run reproduces it. Regardless of this
@@ -41,9 +42,10 @@ pub struct SearchOptions<'a> {
     /// The seed for the random numbers of programs that use a SQLite file. Programs that use a
     /// database server get real random numbers.
     pub seed: u64,
-    /// Stops the search.
+    /// A function that is called whenever a run waits. It can stop the search by returning `Break`
+    /// with a reason.
     pub interrupt: Interrupt<'a>,
-    /// Is called after each concurrent order.
+    /// A function that is called after each concurrent run, with the counts of the search so far.
     pub on_run: &'a dyn Fn(&Counts),
     /// Derives the cause of a violation from the reads and writes of the run that has reproduced
     /// it.
@@ -163,7 +165,8 @@ pub struct LazyTable {
 }
 
 impl LazyTable {
-    /// `name` has no schema and no quotes. `script` returns the statements that insert the rows.
+    /// Creates a table whose rows are not needed yet. `name` must have no schema and no quotes.
+    /// `script` returns the statements that insert the rows, and is called only on first use.
     pub fn new(name: &str, script: impl FnOnce() -> Arc<str> + Send + 'static) -> LazyTable {
         LazyTable {
             name: fold(name),
@@ -188,7 +191,7 @@ impl fmt::Debug for LazyTable {
 /// A request as a test has sent it.
 #[derive(Clone, Debug)]
 pub struct RecordedRequest {
-    /// Its position among all recorded requests.
+    /// The position of this request among all HTTP requests that the scan has recorded.
     pub number: usize,
     /// Its method, path, headers and body.
     pub request: Request,
@@ -214,11 +217,11 @@ impl RecordedRequest {
 /// request did in its test.
 #[derive(Clone, Debug)]
 pub struct RacedRequest {
-    /// The request.
+    /// The HTTP request as its test sent it, with the rows that the database had at that time.
     pub recorded: Arc<RecordedRequest>,
-    /// The status of its response.
+    /// The HTTP status that the request got in its test.
     pub status: u16,
-    /// The text of its statements.
+    /// The SQL that the application sent while it handled the request in its test.
     pub statements: Vec<String>,
     /// Alternative sets of earlier requests of the test, such as a login, the smallest set first. A
     /// newly started server may have to receive one of these sets before it accepts this request,
@@ -279,7 +282,8 @@ impl TimeSlice {
 /// Identifies a race by the [numbers](RecordedRequest::number) of its two recorded requests.
 pub(super) type RaceKey = Vec<usize>;
 
-/// The behavior of a server that earlier races have revealed.
+/// What the earlier races of a scan have revealed about the application's server, such as which
+/// login requests it needs and which races are affected by state in its memory.
 #[derive(Clone, Debug, Default)]
 pub struct ServerProfile {
     /// Which [set of login requests](RacedRequest::login) a server process must receive before the

@@ -15,7 +15,9 @@ use super::stages::{StageResults, find_violations};
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 
-/// See [`Proxy::outcomes`](crate::proxy::Proxy::outcomes).
+/// Searches a case, and returns a description of each concurrent run's results and final rows. If
+/// `reduces` is false, all steps are treated as conflicting, so no order is skipped as equivalent
+/// to another. Fails unless the verdict is `holds` or `vacuous`.
 pub(super) fn outcomes(
     runner: &mut ServerRunner<'_>,
     options: &SearchOptions<'_>,

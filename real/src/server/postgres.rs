@@ -158,7 +158,8 @@ impl PostgresServer {
         Ok(server)
     }
 
-    /// Creates the role of the sessions, and makes the server ask the superuser for its password.
+    /// Sets up the sandbox for untrusted SQL: creates the restricted role that sessions connect as,
+    /// and makes the server require a password from the superuser.
     fn enter_sandbox(&self) -> Result<(), ServerError> {
         let failed = || ServerError::system("require the password of the superuser");
         // The running server keeps its old rules until it is told to reload them.

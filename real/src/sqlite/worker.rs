@@ -24,7 +24,8 @@ thread_local! {
     static HAS_CALLED_BUSY_HANDLER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A handle to the thread. Dropping it interrupts the current statement and closes the connection.
+/// A handle to the thread that owns a SQLite connection and runs its statements. Dropping it
+/// interrupts the current statement and closes the connection.
 pub(super) struct Worker {
     jobs: mpsc::Sender<Job>,
     interrupt: InterruptHandle,

@@ -249,7 +249,8 @@ impl Explorer {
         self.map_last(|spec| spec.skew_micros(skew_micros))
     }
 
-    /// Allows the most recently added process to be canceled. See [`ProcessSpec::cancellable`].
+    /// Allows the most recently added process to be canceled at an await point, as a web framework
+    /// does when a client disconnects. See [`ProcessSpec::cancellable`].
     #[must_use]
     pub fn cancellable(self) -> Explorer {
         self.map_last(ProcessSpec::cancellable)
@@ -262,7 +263,8 @@ impl Explorer {
         self.map_last(ProcessSpec::allow_invalid_sql)
     }
 
-    /// Lists named steps of the most recently added process. See [`ProcessSpec::expect_steps`].
+    /// Declares the named steps that the most recently added process is expected to run. The result
+    /// gets a note for each one that never runs. See [`ProcessSpec::expect_steps`].
     #[must_use]
     pub fn expect_steps(self, names: &[&str]) -> Explorer {
         self.map_last(|spec| spec.expect_steps(names))
@@ -874,7 +876,9 @@ impl ActiveExploration {
         Ok(detailed)
     }
 
-    /// Builds the reducer for a search, or returns `None` if no reduction applies.
+    /// Sets up the state-space reductions for a search, which let it skip equivalent states and
+    /// interleavings. Those of `reductions` that do not apply to this check are turned off. Returns
+    /// `None` if none remains.
     pub(crate) fn reducer(
         &mut self,
         mut reductions: Reductions,

@@ -253,7 +253,8 @@ pub trait LiveProgram {
     /// guarantees that it will not replay them.
     fn forget(&self);
 
-    /// See [`ExternalProgram::stacks`].
+    /// Returns the call stack from which the program sent each of these requests. A stack is empty
+    /// if it is unknown.
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
 }
 
@@ -309,9 +310,12 @@ pub struct ProcessSpec {
     pub allows_invalid_sql: bool,
     /// The instances that never crash, numbered from 1.
     pub(crate) crash_exempt: Vec<usize>,
-    /// See [`with_opaque_identifiers`](Self::with_opaque_identifiers).
+    /// Whether the process is declared to use its name and the strings from the server only by
+    /// storing them, sending them as parameters and testing them for equality. See
+    /// [`with_opaque_identifiers`](Self::with_opaque_identifiers).
     pub(crate) is_opaque: bool,
-    /// See [`with_stored_deadlines`](Self::with_stored_deadlines).
+    /// Whether the process is declared to depend on the time only through its sleeps and through
+    /// values in timestamp columns. See [`with_stored_deadlines`](Self::with_stored_deadlines).
     pub(crate) stores_deadlines: bool,
     pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) external: Option<Rc<dyn ExternalProgram>>,
@@ -518,7 +522,9 @@ impl ProcessSpec {
         self
     }
 
-    /// Like [`external`](Self::external), for a program in the [live mode](crate::Explorer::live).
+    /// Declares that the process represents an unmodified worker that never exits, which the [live
+    /// mode](crate::Explorer::live) tests with random schedules. For an exhaustive search, use
+    /// [`external`](Self::external) instead.
     #[doc(hidden)]
     #[must_use]
     pub fn live(mut self, program: Rc<dyn LiveProgram>) -> ProcessSpec {
@@ -543,7 +549,8 @@ impl ProcessSpec {
         self
     }
 
-    /// Like [`expect_steps`](Self::expect_steps), for the steps of a scenario file.
+    /// Lists the steps that a scenario file gives the process. As with
+    /// [`expect_steps`](Self::expect_steps), the explorer can then point out those that never run.
     #[doc(hidden)]
     #[must_use]
     pub fn declare_steps(mut self, steps: impl IntoIterator<Item = DeclaredStep>) -> ProcessSpec {
@@ -552,7 +559,8 @@ impl ProcessSpec {
     }
 }
 
-/// Interns local states in order of discovery.
+/// Assigns an id, in order of discovery, to each distinct local state that a step function passes
+/// from one call to the next.
 struct LocalStates<L> {
     list: Vec<L>,
     ids: HashMap<L, u32>,

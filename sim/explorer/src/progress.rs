@@ -9,7 +9,7 @@ pub struct Progress {
     pub states: u64,
     /// The number of transitions so far.
     pub transitions: u64,
-    /// The number of events on the current path.
+    /// The number of events from the initial state to the state that is being explored.
     pub depth: u32,
     /// The number of executions so far, in the random mode.
     pub executions: u64,

@@ -92,7 +92,8 @@ enum UndoEntry {
     Version(u64),
 }
 
-/// The ids of the interned responses.
+/// The id of the response to a `claim` that finds no job. This and the following constants are
+/// indexes into `Toy::responses`.
 const NONE: u32 = 0;
 const ONE: u32 = 1;
 const ZERO: u32 = 2;
@@ -232,7 +233,8 @@ impl Toy {
         );
     }
 
-    /// Materializes a response that was returned by id.
+    /// Converts the result of submitting a statement to a `Progress`, looking up the full response
+    /// if only its id was returned.
     fn materialize(&self, submitted: SubmitResult) -> Progress {
         match submitted {
             SubmitResult::Interned(number) => Progress::Done(self.interned_response(number)),
@@ -362,7 +364,7 @@ fn factor(kind: u64, at: usize) -> u128 {
     crate::state::hash::mix(kind, at as u64, u64::MAX)
 }
 
-/// `sum + number * factor`.
+/// Returns `sum + number * factor`, wrapping on overflow.
 fn mul_add(sum: u128, number: i64, factor: u128) -> u128 {
     sum.wrapping_add(factor.wrapping_mul(number as u128))
 }

@@ -27,7 +27,8 @@ pub const CAPABILITIES: CapabilityFlags = CapabilityFlags::CLIENT_LONG_PASSWORD
 const EXTENDED_METADATA: MariadbCapabilities =
     MariadbCapabilities::MARIADB_CLIENT_EXTENDED_METADATA;
 
-/// The IDs of `utf8mb4_general_ci` and `utf8mb4_0900_ai_ci`.
+/// The IDs of the collations that the handshake announces: `utf8mb4_general_ci` for MariaDB, and
+/// `utf8mb4_0900_ai_ci` for MySQL.
 const MARIADB_COLLATION: u8 = 45;
 const MYSQL_COLLATION: u8 = 255;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// The size of the longest text that is kept.
+/// The maximum number of bytes that a `Content` stores. Beyond that, it keeps only their hash.
 const TEXT_MAX_BYTES: usize = 256 << 10;
 
 /// Collects any number of bytes in bounded memory.

@@ -18,7 +18,8 @@ use tempfile::TempDir;
 use crate::sockets::read_available;
 use crate::{ProgramError, procfs};
 
-/// The variable that holds the path of the pipe.
+/// The environment variable that gives a program the path of the pipe to which it reports events,
+/// such as `job 1 handled`.
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_EVENT_FILE";
 
 /// The name of the environment variable that tells a program the descriptor of the event pipe, and
@@ -38,7 +39,8 @@ pub(crate) struct Events {
     pub(crate) path: PathBuf,
     /// The temporary directory that contains the pipe, if it is a named pipe.
     _directory: Option<TempDir>,
-    /// The bytes that have been read, and how many of them have been taken.
+    /// `bytes` has everything that has been read from the pipe. `taken` is the number of those
+    /// bytes that `take` has already consumed.
     bytes: Vec<u8>,
     taken: usize,
 }

@@ -50,7 +50,9 @@ use crate::process::Addresses;
 
 const FORK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keeps the three connections of one start adjacent when several threads use the same server.
+/// Starting a function takes three consecutive connections to the fork server: for control
+/// messages, standard output and standard error. This lock keeps other threads from connecting in
+/// between.
 static CONNECTING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Deserialize)]
@@ -110,7 +112,8 @@ impl ForkRequest<'_> {
     }
 }
 
-/// The connection on which the server reports about one child.
+/// The connection on which a fork server reports the process ID and the exit of one child that it
+/// has forked.
 #[derive(Debug)]
 pub(crate) struct Control {
     stream: BufReader<UnixStream>,
@@ -120,7 +123,8 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Starts a function, and returns the connection with the child's output and its process ID.
+    /// Asks the fork server at `socket` to call a function in a new child process. Returns the
+    /// control connection, the child's output streams, and its process ID.
     pub(crate) fn start(
         socket: &Path,
         request: &ForkRequest<'_>,

@@ -16,10 +16,12 @@ use socket2::{SockAddr, Socket, Type};
 
 use crate::WireProtocol;
 
-/// See "Message Formats" in the PostgreSQL manual.
+/// PostgreSQL's `SSLRequest` message, which is sent to an unknown service to see whether it answers
+/// like PostgreSQL. See "Message Formats" in the PostgreSQL manual.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
-/// How long to wait for a greeting before sending anything. A later one is still recognized.
+/// How long to wait for a service to speak first, as MySQL does, before sending it anything. A
+/// greeting that arrives later is still recognized.
 const GREETING_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long to wait for a reply before shutting down the sending side of the connection. The

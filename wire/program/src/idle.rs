@@ -60,7 +60,8 @@ pub(crate) struct Detector {
 }
 
 impl Detector {
-    /// Restarts the grace period.
+    /// Restarts the period for which the program must stay asleep and unchanged before it counts as
+    /// idle.
     pub(crate) fn reset(&mut self) {
         self.unchanged_since = None;
     }

@@ -20,7 +20,8 @@ use nix::sys::stat::Mode;
 
 use crate::files::OwnDirectory;
 
-/// The variable that holds the path of the pipe.
+/// The environment variable with the path of the named pipe through which Rowlock tells a worker
+/// that it is idle and may shut down.
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_IDLE_FILE";
 
 const LINE: &[u8] = b"idle\n";
@@ -65,7 +66,8 @@ impl IdleSignal {
         })
     }
 
-    /// Returns whether the program waits for the signal.
+    /// Returns whether the program has the pipe open for reading, which is how it asks to be told
+    /// when it is idle.
     pub(crate) fn is_awaited(&mut self) -> bool {
         let mut options = File::options();
         options.write(true).custom_flags(O_NONBLOCK);
@@ -73,7 +75,8 @@ impl IdleSignal {
         self.writer.is_some()
     }
 
-    /// Sends the signal to the readers that [`is_awaited`](Self::is_awaited) has found.
+    /// Tells the program that it is idle, by writing a line to the pipe. Nothing is written unless
+    /// [`is_awaited`](Self::is_awaited) has found a reader.
     pub(crate) fn send(&mut self) -> io::Result<()> {
         if let Some(mut writer) = self.replace_pipe()? {
             // A program with real clocks may have stopped waiting in the meantime.
@@ -82,7 +85,8 @@ impl IdleSignal {
         Ok(())
     }
 
-    /// Leaves the signal in the pipe for the next reader.
+    /// Writes the line that tells the program that it is idle, even if the program does not have
+    /// the pipe open. The line stays in the pipe for the next reader.
     pub(crate) fn post(&mut self) -> io::Result<()> {
         let mut options = File::options();
         // Linux keeps the content of a pipe for as long as one end is open for both directions.

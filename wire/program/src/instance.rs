@@ -73,10 +73,12 @@ pub struct Instance {
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
-    /// The result of the next `poll`.
+    /// What the program has done that has not been reported to the caller yet. The next `poll`
+    /// returns it.
     activities: Vec<Activity>,
     last_traffic: Instant,
-    /// The virtual time up to which timers expire by themselves.
+    /// The virtual time up to which timers fire without the caller asking for it. It is
+    /// `SHORT_TIMERS` after the program's last input.
     short_timers_end: Duration,
     has_virtual_time: bool,
     /// The timing of the program's requests, if it is a server with [virtual
@@ -258,7 +260,8 @@ impl Instance {
         matches!(self.process.leader_exit(), Ok(Some(status)) if status.success())
     }
 
-    /// Returns the program's distinct attempts that were denied, in order.
+    /// Returns the distinct actions of the program that Rowlock has blocked, such as connections to
+    /// other servers, in order.
     pub fn denials(&self) -> Vec<Denial> {
         let denials = self.process.denials();
         for denial in denials.iter().filter(|denial| denial.ends_run()) {
@@ -360,7 +363,8 @@ impl Instance {
         std::mem::take(&mut self.relay.calls)
     }
 
-    /// Sends the response to the call on a connection, and closes that.
+    /// Answers the HTTP request that the program has made to a service on `connection`, and closes
+    /// the connection.
     pub fn respond(&mut self, connection: ConnectionId, response: &CallResponse) {
         self.send(connection, &response.encode());
         self.close(connection);

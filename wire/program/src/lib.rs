@@ -94,9 +94,11 @@ pub struct Program {
     protocol: WireProtocol,
     services: Vec<Arc<Service>>,
     stack_logging: StackLogging,
-    /// See [`Program::with_idle_signal`].
+    /// Whether the program can ask to be told when it is idle, so that a polling worker can shut
+    /// down. See [`Program::with_idle_signal`].
     has_idle_signal: bool,
-    /// See [`Program::on_sqlite`].
+    /// The SQLite file that is the program's database, if any, and the index of this program among
+    /// those that share the file.
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
 }
 
@@ -116,7 +118,8 @@ enum Kind {
         variables: Vec<(&'static str, OsString)>,
         ports: network::Ports,
         has_virtual_timers: bool,
-        /// See [`Program::with_stdin`].
+        /// Whether the command's standard input is a pipe to which the caller can write. Otherwise
+        /// it is empty.
         has_stdin: bool,
     },
     Forked {
@@ -391,7 +394,7 @@ impl ConnectionId {
     /// Callers of this crate never see these IDs.
     const FIRST_OUTGOING: u32 = 1 << 31;
 
-    /// Connections of the program to its services are numbered from here.
+    /// The first ID of the program's connections to external services, which Rowlock intercepts.
     const FIRST_RELAYED: u32 = 1 << 30;
 
     fn is_relayed(self) -> bool {

@@ -177,7 +177,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether a client is accepted that sends `bytes`, and that `prepare` may close.
+    /// Connects a client that sends `bytes`, passes its socket to `prepare`, which may close it,
+    /// and returns whether `listener` then accepts the connection.
     fn is_accepted(
         listener: &PrivateListener,
         bytes: &[u8],

@@ -21,7 +21,7 @@ const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own datab
 pub struct Denial {
     pub(crate) attempt: Attempt,
     pub(crate) is_function: bool,
-    /// Whether the program has failed before its work began.
+    /// Whether the program has failed during its startup.
     pub(crate) has_failed_to_start: bool,
 }
 
@@ -123,7 +123,8 @@ impl Denial {
         }
     }
 
-    /// Returns the line that explains it in the output of the program.
+    /// Returns the line that is added to the program's output to say what was denied and what the
+    /// user can do about it.
     pub(crate) fn output_line(&self) -> String {
         format!("[Rowlock denied {}; {}]\n", self.object(), self.advice())
     }

@@ -21,10 +21,12 @@ use crate::procfs::ThreadId;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
-/// Python would otherwise lose buffered output when it is killed.
+/// The environment variable and value that turn off Python's output buffering. Buffered output
+/// would be lost when the program is killed.
 const UNBUFFERED: (&str, &str) = ("PYTHONUNBUFFERED", "1");
 
-/// Python would otherwise order sets at random, which only a seed makes repeatable.
+/// The environment variable and value that turn off Python's hash randomization, so that sets have
+/// the same order in every run. It is not needed if the supervisor seeds the program's randomness.
 const FIXED_HASHES: (&str, &str) = ("PYTHONHASHSEED", "0");
 
 #[derive(Debug)]
@@ -55,7 +57,8 @@ pub(crate) struct Process {
     pub(crate) view: Option<Arc<PrivateView>>,
 }
 
-/// The addresses of a program.
+/// The addresses that a program is given: that of its database and, for an HTTP server, the port at
+/// which to listen.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Addresses {
     pub(crate) database: Endpoint,
@@ -65,7 +68,8 @@ pub(crate) struct Addresses {
 
 impl Process {
     /// Starts a command or a forked function in a new process group, and collects its output.
-    /// `variables` are added to its environment, and `view` to `config`.
+    /// `variables` are added to its environment. `config` configures its supervisor, and `view` is
+    /// its private view of the file system, if any.
     pub(crate) fn start(
         kind: &Kind,
         addresses: Addresses,
@@ -299,7 +303,8 @@ impl Process {
         }
     }
 
-    /// Returns the distinct attempts that were denied, in order.
+    /// Returns the distinct actions of the program that Rowlock has blocked, such as connections to
+    /// other servers, in order.
     pub(crate) fn denials(&self) -> Vec<Denial> {
         let has_failed = self.leader_exit.is_some_and(|status| !status.success());
         let denial = |attempt| Denial {
@@ -311,7 +316,8 @@ impl Process {
         attempts.map(denial).collect()
     }
 
-    /// Returns the output so far. It explains each denial, next to the program's own errors.
+    /// Returns the program's output so far, with an added line for each action that Rowlock has
+    /// blocked, so that the explanation appears next to the program's own errors.
     pub(crate) fn explained_output(&mut self) -> String {
         let denials = self.denials();
         let log = self.output.log();

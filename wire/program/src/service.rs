@@ -37,7 +37,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Resolves the names of services. The trusted ones come first, and take precedence.
+    /// Resolves the host names of `services`. The trusted services, which the user has declared
+    /// irrelevant to the result, come first and take precedence over the allowed ones.
     pub(crate) fn resolve(services: &Services) -> Vec<Arc<Service>> {
         let resolve = |name: &ServiceAddress, is_trusted| {
             let addresses = match name {

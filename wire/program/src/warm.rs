@@ -11,10 +11,11 @@ use crate::instance::wait_for;
 use crate::process::Process;
 use crate::{Files, ProgramError};
 
-/// The variable that holds the path at which the new server listens.
+/// The environment variable that tells a new fork server the path of the Unix socket at which to
+/// listen.
 const SOCKET_VARIABLE: &str = "ROWLOCK_FORK_SERVER";
 
-/// The time that the preparation may take.
+/// How long a new fork server may take for its startup work, such as importing modules.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child of a fork server that has done once what each program would have to do, such as importing

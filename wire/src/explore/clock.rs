@@ -31,7 +31,8 @@ pub(super) fn real_time_micros() -> i64 {
     since.map_or(0, |since| since.as_micros() as i64)
 }
 
-/// Rounds a time down to a second of the simulated clock, whose seconds begin at [`START_FRACTION`].
+/// Rounds a time down to the start of a second of the simulated clock. Those seconds begin
+/// [`START_FRACTION`] microseconds after each whole second.
 pub(super) fn start_of_second(micros: i64) -> i64 {
     (micros - START_FRACTION) / SECOND * SECOND + START_FRACTION
 }
@@ -48,7 +49,8 @@ pub struct StartTime {
 }
 
 impl StartTime {
-    /// Returns a time that is at most one second in the past.
+    /// Returns a start time for the simulated clock that is at most one second before the current
+    /// real time.
     pub fn now() -> StartTime {
         let micros = start_of_second(real_time_micros());
         StartTime {

@@ -133,7 +133,8 @@ fn merge_excerpts(excerpts: [&str; 2], bindings: [&Bindings; 2]) -> String {
     common.chain(["... (varies between runs)"]).collect()
 }
 
-/// Returns the distinct responses to each request in a recording, by their status.
+/// Returns one recorded HTTP response for each request title and status code. The status is `None`
+/// if the server failed to respond.
 fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Response>> {
     let mut outcomes: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
     for response in recording.steps().flat_map(|step| &step.behavior.responses) {

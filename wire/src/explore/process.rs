@@ -49,7 +49,8 @@ enum Arrival {
     Timer(waiting::Awakening),
 }
 
-/// Runs one instance of the recorded program.
+/// Acts as one instance of a program in the simulation. It sends the requests in `recording` to the
+/// simulated server, and follows the branch of the recording that matches each reply.
 pub(super) async fn act(
     recording: &RefCell<Recording>,
     mut worker: Worker,

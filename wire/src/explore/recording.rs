@@ -247,7 +247,7 @@ pub(super) struct Recording {
     pub(super) has_timed_out: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
     pub(super) cutoff: Option<Cutoff>,
-    /// What is wrong with the command, if that is the cause of the cutoff.
+    /// The reason why the program's command cannot be executed, if that is the cause of `cutoff`.
     pub(super) command_error: Option<String>,
     /// Whether the cause of `cutoff` is that two runs with the same inputs behaved differently.
     pub(super) is_nondeterministic: bool,
@@ -357,12 +357,14 @@ impl Recording {
         rowlock_program::is_supervision_available()
     }
 
-    /// Returns whether the `Sharing` of any node satisfies `is_wanted`.
+    /// Returns whether `is_wanted` accepts the `Sharing` of any node, which says whether the node
+    /// applies to all instances of the program or only to one random seed.
     pub(super) fn has_sharing(&self, is_wanted: fn(Sharing) -> bool) -> bool {
         self.nodes.iter().any(|node| is_wanted(node.sharing))
     }
 
-    /// Returns whether the same input could lead to another node at another time.
+    /// Returns whether the program's reaction at `node` may depend on the time at which it gets the
+    /// input.
     pub(super) fn depends_on_time(&self, node: NodeId) -> bool {
         self.nodes[node].depends_on_time
     }
@@ -482,8 +484,10 @@ impl Recording {
         Some(Rc::new(step))
     }
 
-    /// Records why the search will be incomplete. Other histories may still show a violation, so
-    /// they get some more time, unless the program's behavior cannot be relied on.
+    /// Records the first reason why a run could not be continued, which makes the search
+    /// incomplete, and shortens the deadline. After a problem such as a hang, the search continues
+    /// for one program timeout, because other runs may still show a violation. After one such as
+    /// nondeterministic behavior, the program is not run any further.
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));

@@ -58,7 +58,7 @@ const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
 /// The actions of a program between two replies.
 #[derive(Clone, Debug)]
 pub(super) struct Behavior {
-    /// The dialect of its statements.
+    /// The SQL dialect of the program's statements.
     pub(super) dialect: Dialect,
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
@@ -73,7 +73,8 @@ pub(super) struct Behavior {
     pub(super) exit: Option<Exit>,
     /// The HTTP responses that were completed, in sorted order.
     pub(super) responses: Vec<Response>,
-    /// The titles of the HTTP requests that can arrive next.
+    /// The HTTP requests that can be sent to the program next, each by its title, such as
+    /// `POST /orders`.
     pub(super) arrivals: Vec<Arc<str>>,
     /// Whether an HTTP request has arrived, in this step or an earlier one.
     pub(super) has_received_request: bool,
@@ -101,9 +102,9 @@ pub(super) struct Behavior {
     /// The number of timers that expired without any visible effect during the sleep before this
     /// step.
     pub(super) silent_timers: u32,
-    /// Whether it read its virtual wall clock.
+    /// Whether the program read its virtual wall clock in this step.
     pub(super) has_read_clock: bool,
-    /// Whether it read its virtual monotonic clock.
+    /// Whether the program read its virtual monotonic clock in this step.
     pub(super) has_read_monotonic_clock: bool,
     /// The time until the program's next timer is due, in microseconds. That timer may turn out to
     /// have no visible effect.
@@ -191,10 +192,10 @@ pub(super) struct Run {
     is_announced: bool,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
-    /// The calls that have not been reported in a [`Behavior`] yet.
+    /// The program's calls to HTTP services that have not been reported in a [`Behavior`] yet.
     new_calls: Vec<(ConnectionId, Call)>,
-    /// The calls that have been reported, by number. An entry becomes `None` when the call gets its
-    /// response.
+    /// The program's calls to HTTP services that have been reported in a `Behavior`, indexed by
+    /// their numbers. An entry becomes `None` when the call gets its response.
     calls: Vec<Option<(ConnectionId, RecordedCall)>>,
     closed: Vec<usize>,
     responses: Vec<Response>,
@@ -208,7 +209,7 @@ pub(super) struct Run {
     events: Vec<Arc<str>>,
     /// Whether the program has sent `LISTEN`.
     listens: bool,
-    /// `None` if the program has the real clocks.
+    /// The program's virtual wall clock, or `None` if the program has the real clocks.
     pub(super) clock: Option<VirtualClock>,
     has_read_clock: bool,
     deferred: Deferred,
@@ -217,7 +218,8 @@ pub(super) struct Run {
     pub(super) ignores_cancels: bool,
     pub(super) when_idle: WhenIdle,
     active_since: i64,
-    /// The periods in which the program could run, in microseconds since 1970.
+    /// The ranges of time in which the program may have read its wall clock, in microseconds since
+    /// 1970. They are used to recognize the timestamps that it has computed from that clock.
     pub(super) active: Vec<RangeInclusive<i64>>,
     pub(super) bindings: Bindings,
 }
@@ -322,7 +324,7 @@ impl Run {
         self.instance.respond(id, &exchange.response_to(&call));
     }
 
-    /// Sends the HTTP request with this title.
+    /// Sends the program the HTTP request with this title, such as `POST /orders`.
     pub(super) fn send_request(&mut self, title: &str) {
         self.active_since = real_time_micros();
         self.instance.send_request(title);
@@ -440,8 +442,9 @@ impl Run {
         Ok(slept)
     }
 
-    /// Returns whether the program should get the idle signal although it does not sleep, because
-    /// it only repeats its poll to make up for missed timer ticks.
+    /// Returns whether the program only repeats its poll of the database to make up for missed
+    /// timer ticks. It should then get the idle signal, which asks a worker to shut down, although
+    /// it does not sleep. Always returns false unless `when_idle` is `Tell`.
     fn is_catching_up(&self, limits: &ProgramLimits) -> bool {
         let is_behind =
             |clock: &VirtualClock| self.backlog.is_catching_up(clock.start, limits.repeats);
@@ -462,7 +465,8 @@ impl Run {
         self.new_calls.len() + self.calls.iter().flatten().count()
     }
 
-    /// Numbers the new calls. Threads make them in any order, so they are ordered by content.
+    /// Numbers and returns the program's new calls to HTTP services. Threads make them in any
+    /// order, so they are sorted by content first.
     fn take_calls(&mut self) -> Vec<RecordedCall> {
         let new = self.new_calls.drain(..);
         let mut new: Vec<_> = new.map(|(id, c)| (id, RecordedCall::new(0, c))).collect();
@@ -474,7 +478,8 @@ impl Run {
         new.into_iter().map(|(_, call)| call).collect()
     }
 
-    /// Returns the titles of the HTTP requests that can arrive at the idle program.
+    /// Returns the HTTP requests that can be sent to the idle program next, each by its title, such
+    /// as `POST /orders`.
     fn arrivals(&self) -> Vec<Arc<str>> {
         let server = self.instance.server_state().filter(|_| self.exit.is_none());
         server.map_or(Vec::new(), |state| {

@@ -21,8 +21,8 @@ use rowlock_program::seed;
 use super::recording::{Recording, SeedComparison};
 use super::{Outline, ProgramLimits, SharedRecording, Transcript};
 
-/// The largest number of seeds among which an instance chooses. The states of a search grow with
-/// this number to the power of the number of instances.
+/// The largest number of random seeds that the explorer tries for one instance of a program. The
+/// states of a search grow with this number to the power of the number of instances.
 const OPTIONS_MAX: usize = 3;
 
 /// The least and the greatest number of seeds that are compared once a program is known to choose
@@ -36,7 +36,7 @@ const SAMPLES: (usize, usize) = (6, 24);
 pub(super) struct ProgramSeeds {
     check_seed: u64,
     position: usize,
-    /// The number of instances.
+    /// The number of instances of the program that run concurrently.
     pub(super) count: usize,
     /// Whether the caller can repeat the search. That is needed if a step that was recorded for all
     /// instances turns out to depend on the seed.
@@ -65,7 +65,8 @@ pub struct Seeds {
     may_repeat: bool,
     has_compared: bool,
     is_comparison_unfinished: bool,
-    /// The programs of the latest search, by `Client::position`.
+    /// The recorded behavior of each program in the latest search, keyed by the program's index
+    /// among the process definitions (`Client::position`).
     programs: BTreeMap<usize, Rc<SharedRecording>>,
 }
 

@@ -23,7 +23,8 @@ struct NetworkLog {
     /// The first denied operation that keeps a run from continuing, or else the first denied
     /// operation of any kind.
     denial: Option<Denial>,
-    /// The addresses of the services that were used without being scheduled.
+    /// The addresses of the services that the program has used in a way whose order Rowlock cannot
+    /// control, which is anything but a plain HTTP call.
     unscheduled: BTreeSet<String>,
     database: DatabaseUse,
     /// The first file that a run has changed.
@@ -121,7 +122,8 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
-/// Returns the notes for a verdict without a violation.
+/// Returns notes on what the search has not covered for the program `name`, such as denied network
+/// access or work after its last response. They accompany a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
     notes.extend(recording.denials.note_on_files(name));

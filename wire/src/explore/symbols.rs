@@ -66,9 +66,10 @@ pub(super) fn symbol_index(token: Token) -> Option<usize> {
 /// one simulated process, has generated, and back.
 #[derive(Debug, Default)]
 pub(super) struct Bindings {
-    /// Each symbol with its value, by number.
+    /// Each generated UUID or timestamp, as a description of how it was generated and its actual
+    /// value. The index is the number of its placeholder.
     symbols: Vec<(Symbol, Token)>,
-    /// The symbol of each value. Several timestamps may share a symbol.
+    /// The index in `symbols` for each generated value. Several timestamps may share an index.
     numbers: HashMap<Token, usize>,
     /// The time of each reading of the clock, in microseconds since 1970.
     readings: Vec<i64>,
@@ -81,7 +82,8 @@ impl Bindings {
         self.symbols.len()
     }
 
-    /// Returns the symbols from number `start` on.
+    /// Returns the descriptions of the generated UUIDs and timestamps whose placeholders have the
+    /// number `start` or higher.
     pub(super) fn symbols_from(&self, start: usize) -> Vec<Symbol> {
         self.symbols[start..].iter().map(|(s, _)| *s).collect()
     }
@@ -90,7 +92,8 @@ impl Bindings {
         &self.readings
     }
 
-    /// Adds a symbol with its value, and gives it the next number.
+    /// Adds a generated UUID or timestamp, and assigns it the next placeholder number. `symbol`
+    /// describes how `value` was generated.
     pub(super) fn push(&mut self, symbol: Symbol, value: Token) {
         if let (
             Symbol::Timestamp {
@@ -174,10 +177,10 @@ pub(super) fn generalize(texts: [&Arc<str>; 2], bindings: [&Bindings; 2]) -> Arc
 /// One of the two runs whose UUIDs and timestamps are compared to find the generated ones.
 pub(super) struct Side<'a> {
     pub(super) bindings: &'a mut Bindings,
-    /// The periods in which the program could run, oldest first, in microseconds since 1970. Both
-    /// sides have the same number.
+    /// The ranges of time in which this run may have read its wall clock, oldest first, in
+    /// microseconds since 1970. Both compared runs have equally many ranges.
     pub(super) active: &'a [RangeInclusive<i64>],
-    /// `None` if the program has the real clock.
+    /// The run's virtual wall clock, or `None` if the program has the real clock.
     pub(super) clock: Option<&'a VirtualClock>,
 }
 

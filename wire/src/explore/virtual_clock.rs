@@ -42,7 +42,8 @@ pub(super) struct VirtualClock {
     /// than at its last reading, even if the server's rounded time has not advanced.
     drift: i64,
     largest_drift: i64,
-    /// The time and the drift at the last reading.
+    /// The values of `time` and `drift` when the program last read this clock. They are used to
+    /// make the next reading later than that one.
     last_reading: Option<(i64, i64)>,
 }
 

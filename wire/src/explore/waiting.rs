@@ -17,8 +17,9 @@ use super::recording::{Input, NodeId, ROOT, Recording, Step, WAKEUPS_MAX};
 use super::run::Waking;
 use super::seeds::{choose, instance_number};
 
-/// Returns the node of the recording at which an instance begins, and the time of its start. If the
-/// instance has several random seeds, the explorer first chooses one.
+/// Starts one instance of a program. Returns its first node in the tree of the program's recorded
+/// inputs and reactions, and the time of its start. If the instance has several random seeds, the
+/// explorer first chooses one.
 pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Option<NodeId>, i64) {
     // Read the time before the explorer chooses the seed, so that the start time does not depend on
     // when that choice is scheduled.
@@ -32,8 +33,9 @@ pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Op
     (node, time)
 }
 
-/// Returns the node of the recording that follows `node` after `input` at `time`, or `None` if that
-/// needs a new run and the limit on runs has been reached.
+/// Returns the node that has the program's recorded reaction to getting `input` at `node` and at
+/// `time`. Returns `None` if finding that reaction needs a new run of the program and the limit on
+/// runs has been reached.
 ///
 /// The explorer is told that the process depends on the time, or on which instance it is, only if
 /// the program's reaction really does. Otherwise the explorer can merge more states.

@@ -60,7 +60,8 @@ pub(crate) struct MySqlConnection {
     inbox: Inbox,
     outbox: Outbox,
     demands: VecDeque<Demand>,
-    /// `None` until the client has answered the greeting.
+    /// The connection parameters from the client's handshake response, or `None` until that
+    /// arrives.
     login: Option<Login>,
     /// Whether the options of the handshake, such as the character set, have been sent to the
     /// simulated server.
@@ -198,7 +199,8 @@ impl MySqlConnection {
         Ok(())
     }
 
-    /// Converts the text of a command.
+    /// Converts the bytes of a client's command to a string, with hexadecimal literals in place of
+    /// binary strings that are not UTF-8. Fails with `unsupported` if invalid bytes remain.
     fn decode(&self, bytes: &[u8]) -> Result<Arc<str>, DbError> {
         let collation = self.login.as_ref().map_or(0, |login| login.collation);
         let is_utf8 = self

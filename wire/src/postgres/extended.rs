@@ -52,7 +52,8 @@ pub(super) struct Statement {
     pub(super) sql: Arc<str>,
     declared_types: Arc<[Oid]>,
     kind: Kind,
-    /// `None` until the server has analyzed the statement.
+    /// The statement's parameter types and result columns, or `None` until the server has analyzed
+    /// it.
     description: Option<Arc<Description>>,
 }
 

@@ -123,8 +123,9 @@ impl Connection {
         }
     }
 
-    /// Processes buffered messages until the caller is needed. Returns `None` if more bytes are
-    /// needed, a request is outstanding, or the connection is closed.
+    /// Processes buffered messages until the caller must do something, such as execute a request,
+    /// and returns what that is. Returns `None` if more bytes are needed, a request is outstanding,
+    /// or the connection is closed.
     pub fn poll(&mut self) -> Option<Demand> {
         loop {
             if std::mem::take(&mut self.outbox.has_overflowed) {

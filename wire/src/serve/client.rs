@@ -23,7 +23,8 @@ pub(super) struct Client {
     stream: Box<dyn Stream>,
     transport: Box<dyn Transport>,
     pub(super) connection: Box<dyn ClientConnection>,
-    /// `None` once the session has ended. The socket stays open until the output is sent.
+    /// The client's session on the simulated server, or `None` once that has ended. The socket
+    /// stays open until the remaining output is sent.
     pub(super) session: Option<SessionId>,
     /// The process ID and the secret that a cancel request must name.
     pub(super) key: (i32, i32),

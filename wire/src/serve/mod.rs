@@ -60,13 +60,14 @@ const READINGS_MAX: usize = 16;
 pub struct Served {
     /// The command's exit status.
     pub status: ExitStatus,
-    /// The end of its output.
+    /// The last part of the command's output.
     pub output: String,
-    /// Its attempts to reach other servers.
+    /// The command's denied attempts to reach other servers.
     pub denials: Vec<Denial>,
     /// Each distinct statement that was answered with `unsupported`, and its error.
     pub unsupported: Vec<(Arc<str>, DbError)>,
-    /// The times that its statements may have read, in microseconds since 1970, oldest first.
+    /// The values of the server's clock that the command's statements may have read, in
+    /// microseconds since 1970, oldest first.
     pub readings: Vec<i64>,
 }
 
@@ -471,7 +472,9 @@ impl<'a> Server<'a> {
         self.apply_events();
     }
 
-    /// Runs one step of a client's request.
+    /// Calls `run` to start or continue the request of the client with this index, and records the
+    /// result. If `isolate_statements` has been called, this also enforces the statement's limits
+    /// and catches a panic of the engine.
     fn execute(
         &mut self,
         index: usize,

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use rowlock_program::{Address, Endpoint, PrivateListener, WireProtocol, bind_private_socket};
 
-/// A connected socket of either kind.
+/// A connected TCP or Unix socket.
 pub(super) trait Stream: Read + Write + AsFd {}
 
 impl<T: Read + Write + AsFd> Stream for T {}

@@ -40,7 +40,8 @@ const DNS_PORT: u16 = 53;
 /// The settings of a [`Supervisor`].
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// The virtual environment, or `None` to leave clocks, randomness and process IDs alone.
+    /// The settings with which the supervisor controls the program's clocks, random numbers and
+    /// process IDs, or `None` to leave those alone.
     pub environment: Option<Environment>,
     /// Whether timers and the monotonic clock are virtual even if `environment` is `None`. The wall
     /// clock, randomness, process IDs and the order of threads then stay real, so the supervisor
@@ -75,7 +76,7 @@ impl Config {
     }
 }
 
-/// The settings of a [`View`].
+/// The settings of a [`View`], which is a program's private view of the file system.
 #[derive(Clone, Copy, Debug)]
 pub struct ViewConfig<'a> {
     /// The program's working directory, near which it is most likely to write.

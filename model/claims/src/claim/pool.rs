@@ -127,7 +127,7 @@ impl<H: Host> Pool<H> {
 /// A connection checked out of a [`Pool`]. It is closed on drop unless returned with
 /// [`Pooled::put_back`].
 pub struct Pooled<H: Host> {
-    /// `None` only between `put_back` and the drop that follows.
+    /// The connection. It is `None` only between `put_back` and the drop that follows.
     session: Option<H::Session>,
     pool: Arc<Inner<H>>,
     /// Whether the connection must not be reused.

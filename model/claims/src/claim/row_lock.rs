@@ -335,7 +335,7 @@ impl<H: Host> OpenTransaction<H> {
 /// the connection and frees all its rows.
 pub struct RowLockBatch<H: Host> {
     shared: Arc<Shared<H>>,
-    /// `None` once the transaction has ended.
+    /// The transaction that holds the locks on the jobs' rows, or `None` once it has ended.
     open: Option<OpenTransaction<H>>,
     jobs: Vec<Job>,
     /// For each job in `jobs`, the outcome that has been written in the transaction, if any.

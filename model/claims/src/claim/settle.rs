@@ -54,7 +54,8 @@ impl Settlement {
 pub struct Job {
     id: Value,
     attempt: Option<i64>,
-    /// The fencing token before the claim incremented it.
+    /// The value of the row's fencing counter before this claim incremented it. The counter
+    /// identifies the current holder of a lease.
     pub(super) fence: Option<i64>,
     columns: Arc<[Column]>,
     row: Row,

@@ -104,7 +104,8 @@ impl Slots {
             .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != SlotState::Lost))
     }
 
-    /// Starts renewing a slot's lease. Returns `None` if the slot is not in the `Held` state.
+    /// Marks the lease with this key as being renewed until `expiry_micros`. Returns `None` unless
+    /// its state is `Held`, for example because it is lost or is already being renewed.
     pub(super) fn begin_extend(&self, key: SlotKey, expiry_micros: i64) -> Option<Extension<'_>> {
         self.slots.with(|slots| {
             let slot = get(slots, key)?;
@@ -181,7 +182,7 @@ impl Slots {
         });
     }
 
-    /// Sets the state of a slot to `to` if it is still `from`.
+    /// Sets the state of the lease with this key to `to`, if it is still `from`.
     fn transition(&self, key: SlotKey, from: SlotState, to: SlotState) {
         self.slots.with(|slots| {
             if let Some(slot) = get(slots, key)

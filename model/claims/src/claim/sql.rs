@@ -12,7 +12,7 @@ use super::token::Token;
 /// The meaning of a statement parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Arg {
-    /// The host's current time.
+    /// The current time on the clock of the worker's machine.
     Now,
     /// The new expiry time that a claim or a renewal writes into the row.
     Expiry,
@@ -90,7 +90,8 @@ impl Params {
         }
     }
 
-    /// Sets the retry delay from the settlement, if it has one.
+    /// Sets the retry delay if the job's outcome, `settlement`, is `RetryAfter`. Otherwise does
+    /// nothing.
     pub(super) fn set_retry_delay(&mut self, settlement: Settlement) {
         if let Settlement::RetryAfter(delay) = settlement {
             self.retry_in_micros = i64::try_from(delay.as_micros()).unwrap_or(i64::MAX / 2);

@@ -38,11 +38,13 @@ impl TimestampType {
 /// | advisory | `advisory_lock` | a session-level lock on a key | the connection closes |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ClaimStrategy {
-    /// Row locks; see [`super::RowLock`].
+    /// An open transaction holds a row lock on each claimed row. See [`super::RowLock`].
     RowLock,
-    /// Leases; see [`super::Lease`].
+    /// A claim writes an expiry time into the row, and no other worker may claim the row before
+    /// then. See [`super::Lease`].
     Lease,
-    /// Advisory locks; see [`super::Advisory`].
+    /// The worker's session holds an advisory lock on a key that is derived from the row. See
+    /// [`super::Advisory`].
     Advisory,
 }
 
@@ -126,9 +128,9 @@ pub enum DeclarationError {
     DuplicateRole {
         /// The column name.
         column: Arc<str>,
-        /// The first role.
+        /// The first purpose for which the column was declared, such as `priority`.
         first: &'static str,
-        /// The second role.
+        /// The other purpose for which the same column was declared, such as `attempt`.
         second: &'static str,
     },
     /// A strategy or option requires a column that the table does not declare.

@@ -26,7 +26,7 @@ impl From<Span> for JobSpan {
     }
 }
 
-/// Returns the span of a claim.
+/// Returns the `tracing` span for claiming up to `limit` rows of `table`.
 pub(super) fn claim_span(strategy: ClaimStrategy, table: &Table, limit: u32) -> Span {
     debug_span!(
         "claim",

@@ -92,7 +92,8 @@ impl RoundStats {
     }
 }
 
-/// The sums of a worker's [`RoundStats`].
+/// Counts of the jobs that a worker has processed, summed over all its claims. [`RoundStats`] has
+/// the counts for a single claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WorkerStats {
     /// The number of rows claimed, which is the sum of the other counts.
@@ -286,7 +287,8 @@ impl<H: Host> JobQueue for Advisory<H> {
     }
 }
 
-/// Runs one round with the default options, except for the limit, and without a shutdown signal.
+/// Claims up to `limit` rows once and runs `handler` on them, with the default worker options and
+/// without a shutdown signal.
 async fn plain_round(
     queue: &impl JobQueue,
     limit: u32,

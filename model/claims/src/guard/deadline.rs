@@ -2,22 +2,22 @@
 
 use super::error::GuardError;
 
-/// How long the guard waits for its lock, rounded up to whole milliseconds. Never 0, which the
-/// server treats as no timeout.
+/// How long a writer waits for the write guard's advisory lock, rounded up to whole milliseconds.
+/// Never 0, which the server treats as no timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Deadline(u32);
 
 impl Default for Deadline {
-    /// 30 seconds.
+    /// Returns a lock timeout of 30 seconds.
     fn default() -> Deadline {
         Deadline(30_000)
     }
 }
 
 impl Deadline {
-    /// The minimum, in seconds.
+    /// The shortest lock timeout that is accepted, in seconds.
     pub const MIN_SECONDS: f64 = 0.001;
-    /// The maximum, in seconds.
+    /// The longest lock timeout that is accepted, in seconds.
     pub const MAX_SECONDS: f64 = 300.0;
 
     /// Creates a deadline from `seconds`, which must be between 0.001 and 300 inclusive.

@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// The prefix that is hashed together with the configuration id.
+/// The prefix that is hashed together with a configuration's id to derive its advisory lock key.
 const PREFIX: &str = "infrahub-sync:apply:v1:";
 
 /// The advisory lock key of a configuration: the first eight bytes of the SHA-256 of a prefix and

@@ -19,7 +19,7 @@ const CHECK_OWNERSHIP: &str = "SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 
      AND classid::bigint = $1 AND objid::bigint = $2 AND objsubid = 1) AS held";
 const UNLOCK: &str = "SELECT pg_advisory_unlock($1) AS unlocked, pg_backend_pid() AS pid";
 
-/// Options for a guard.
+/// Options for a write guard, the advisory lock that allows one writer at a time.
 #[derive(Clone, Debug, Default)]
 pub struct GuardOptions {
     /// How long to wait for the lock.
@@ -356,14 +356,16 @@ pub trait GuardedWork<S: Session>: Send {
     /// The error type of the work.
     type Error: Send;
 
-    /// Runs the work. Use `guard` to verify ownership along the way.
+    /// Runs the work. Call `require_ownership` on `guard` along the way to check that the lock is
+    /// still held.
     fn run(
         &mut self,
         guard: &mut Guard<S>,
     ) -> impl Future<Output = Result<Self::Output, Self::Error>> + Send;
 }
 
-/// An error from running work under a guard.
+/// An error from running work while holding a write guard, the advisory lock that excludes other
+/// writers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardedError<E> {
     /// The guard was not acquired, and the work did not run.

@@ -1,6 +1,7 @@
 //! Known bugs that can be injected into the guard to test the model checker.
 
-/// A bug seen in real code, injected into the guard on request. **Never use in production.**
+/// A bug seen in real code, injected into the write guard so that a test can show that the checker
+/// finds it. **Never use in production.**
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Mutation {

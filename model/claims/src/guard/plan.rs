@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-/// The type of an operation.
+/// Whether one write in a plan creates, updates or deletes an object in the destination system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OperationKind {
     /// Creates an object.

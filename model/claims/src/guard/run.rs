@@ -112,7 +112,7 @@ pub enum RunPhase {
     /// Recording in the journal that this run is about to write, so that it cannot write twice
     /// ([`Journal::reserve`]).
     Reserve,
-    /// Acquiring the guard.
+    /// Acquiring the write guard, the advisory lock that excludes other writers.
     Acquire,
     /// Reading the current schema.
     Schema,
@@ -120,7 +120,7 @@ pub enum RunPhase {
     Plan,
     /// Storing the plan where others can inspect it ([`Workspace::publish`]).
     Publish,
-    /// Comparing the checksum of the stored plan with that of the plan to be written.
+    /// Releasing the write guard's advisory lock.
     Verify,
     /// Writing the plan's operations, or checking between them that the lock is still held.
     Apply,
@@ -130,7 +130,7 @@ pub enum RunPhase {
     Record,
 }
 
-/// The reason that a run did not start or did not continue.
+/// The reason that `apply` or `sync` refused to write a plan, or stopped before it had finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
@@ -177,7 +177,8 @@ pub enum RunError {
     Other(#[source] Cause),
 }
 
-/// The result of a run.
+/// The result of one call of `apply` or `sync`: which writes reached the destination system, and
+/// why the call stopped if it did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Whether the writes were applied.
@@ -240,7 +241,7 @@ impl<'a, S: Session> Ownership<'a, S> {
     }
 }
 
-/// The state of a run in progress.
+/// The state of one call of `apply` or `sync` while it is in progress, including the report so far.
 struct GuardedRun<'a, H: Host> {
     host: &'a H,
     options: GuardOptions,
@@ -290,7 +291,8 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         schema.map_err(|error| (RunPhase::Schema, self.wrap_error(&error)))
     }
 
-    /// Writes all operations, checking ownership before each one and after the last.
+    /// Writes the operations of `plan` to `destination`, skipping deletes and stopping at the first
+    /// error. Checks that the guard's lock is still held before each write and after the last.
     async fn write_all(
         &mut self,
         guard: &mut Guard<H::Session>,

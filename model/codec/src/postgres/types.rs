@@ -106,7 +106,7 @@ pub(super) fn array_type(oid: u32) -> Option<u32> {
 /// A user-defined type.
 #[derive(Clone, Debug)]
 pub struct UserType {
-    /// `pg_type.typname`.
+    /// The name of the type, as in `pg_type.typname`.
     pub name: Arc<str>,
     /// Whether the type is an enum, whose wire form is its label in both formats.
     pub is_enum: bool,

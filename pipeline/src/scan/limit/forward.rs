@@ -17,7 +17,8 @@ use super::super::changes::TableChange;
 use super::script::Script;
 use super::trend::{Trend, is_time};
 
-/// The maximum number of requests to which a counter or a sum is extrapolated.
+/// The maximum number of repetitions of a request for which the value of a counter or a sum is
+/// extrapolated, while the scan searches for a limit such as a quota.
 const HORIZON: u64 = 1 << 20;
 
 /// The maximum number of requests whose inserted rows are simulated while the scan searches for a
@@ -345,7 +346,8 @@ impl Delta {
     }
 
     /// Returns the smallest number of requests after which a decreasing amount, such as a stock, is
-    /// exactly zero. Only numbers from 2 and below [`Self::horizon`] count.
+    /// exactly zero. Only numbers of at least 2 and below the search's maximum ([`Self::horizon`])
+    /// are considered.
     pub(super) fn exhaustion(&self) -> Option<u64> {
         let cells = self.rows.iter().flat_map(|row| &row.cells);
         let zeros = cells.filter_map(|cell| cell.trend.zero().filter(|_| cell.is_measure));

@@ -93,7 +93,8 @@ pub(super) struct Pairs {
     /// A cache of the parsed rows of the kept requests, keyed by their
     /// [fingerprint](State::fingerprint), since parsing is slow.
     contents: BTreeMap<u64, Weak<Contents>>,
-    /// The number of requests that have been dropped because of [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`].
+    /// The number of requests that are no longer kept for races against later tests, because
+    /// [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`] was exceeded.
     dropped: u64,
     /// For each route, the reads and writes of its latest request that has changed rows. Direct
     /// calls and `GET`, `HEAD` and `OPTIONS` requests are not included. This is used to report
@@ -393,8 +394,9 @@ impl Pairs {
         specs
     }
 
-    /// Counts a proposed race, and returns it if it belongs to this shard. Unless the scan is
-    /// thorough, it returns `None` once `limit` similar races have been counted.
+    /// Counts a proposed race, and returns it if it belongs to this machine's part of the scan
+    /// (`--shard`). Without `--thorough`, it returns `None` once `limit` similar races have been
+    /// counted.
     fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<RaceSpec> {
         let [first, second] = proposal.requests;
         let parts = [first.describe(second), second.describe(first)];
@@ -437,8 +439,8 @@ impl Pairs {
     }
 
     /// Returns the report's remarks on pairs of different requests that have not been raced.
-    /// `unraced` has the pairs that were tried speculatively and had to be skipped, each with its
-    /// reason.
+    /// `unraced` has the pairs that were planned without knowing whether both requests can start
+    /// from the same rows, and then had to be skipped, each with its reason.
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(

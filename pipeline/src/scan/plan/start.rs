@@ -20,7 +20,7 @@ use super::super::generated;
 use super::super::state::State;
 use crate::Dialect;
 
-/// A statement of [`State::rows`] that fills a table.
+/// An `INSERT` statement from the script that loads a recorded database ([`State::rows`]).
 struct Insert<'a> {
     statement: Statement<'a>,
     /// The name of the table, in lowercase.
@@ -63,9 +63,11 @@ impl<'a> Insert<'a> {
 #[derive(Debug)]
 pub(super) struct Contents {
     state: Arc<State>,
-    /// A hash of the schema and of the values, without the `words`.
+    /// A hash of the schema and of the values in the rows, apart from the possibly generated parts
+    /// in `words`.
     fingerprint: u64,
-    /// The parts of strings that may have been generated.
+    /// The parts of the rows' strings that may have been generated at random, such as UUIDs and
+    /// tokens.
     words: Vec<String>,
 }
 

@@ -36,8 +36,8 @@ pub(super) enum Age {
 pub(super) struct Evidence {
     /// Each violation that was found on the base commit, with its race.
     findings: Vec<(Race, Occurrence)>,
-    /// The reported [`line()`] of each violation in the pull request's code, with the routes of its
-    /// race.
+    /// For each violation in the pull request's code, the routes of its race and the source line at
+    /// which it is reported. That line is identified by its text and its function; see [`line()`].
     current_lines: BTreeSet<(BTreeSet<String>, String)>,
     /// The paths of the changed files, from the top of the repository.
     changed_files: Vec<PathBuf>,
@@ -195,7 +195,8 @@ impl Evidence {
         }
     }
 
-    /// Returns the races with a finding that is neither accepted nor known to be old.
+    /// Returns the races with a finding that the pull request may have introduced: no comment or
+    /// baseline accepts it, and it is not known to occur on the base commit too.
     pub(super) fn open_races(&self, report: &ScanReport) -> Vec<Race> {
         let is_open = |report: &&RaceReport| {
             let mut shown = report
@@ -208,8 +209,9 @@ impl Evidence {
         open.map(|report| report.race.clone()).collect()
     }
 
-    /// Returns whether the queries that went stale in two violations are both known, and differ in
-    /// more than their values.
+    /// Returns whether two violations are caused by stale results of different queries. Queries
+    /// that differ only in their values count as the same. Returns false if either query is
+    /// unknown.
     fn have_different_checks(&self, occurrences: [&Occurrence; 2]) -> bool {
         let [first, second] = occurrences.map(|found| {
             Some(skeleton(

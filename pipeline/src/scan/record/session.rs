@@ -23,7 +23,8 @@ use crate::run::Failure;
 /// while nothing happens.
 const PAUSES: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(3));
 
-/// How long the server may be idle, and how long it may take in all, before it listens.
+/// How long to wait for the application server to listen on its port. The first limit counts only
+/// the time in which the server is idle, and the second counts all time.
 const START: Patience = Patience::seconds(10, 300);
 
 /// How long to keep waiting, in idle time and in total, if the application server listens only on a
@@ -103,9 +104,10 @@ struct Handling {
     timer: Timer,
     /// How long the request has waited for the database.
     database_time: Duration,
-    /// If a Node.js test process handles the request itself, this is the last result of
-    /// [`Worker::switches_if_asleep`] for that process. Two equal results in a row show that it has
-    /// been idle in between. It is `None` if the process was running or waiting for the database.
+    /// If a Node.js test process handles the request itself, this is its number of context switches
+    /// at the last check ([`Worker::switches_if_asleep`]). Two equal numbers in a row show that it
+    /// has been idle in between. It is `None` if the process was running or waiting for the
+    /// database.
     switches: Option<u64>,
 }
 
@@ -331,8 +333,8 @@ impl<'a, 'b> Session<'a, 'b> {
         false
     }
 
-    /// Like [`Worker::switches_if_asleep`], but `None` if the worker awaits a reply of the
-    /// database.
+    /// Returns the number of context switches of a Node.js test process or thread, if it is asleep
+    /// and is not waiting for the database. Two equal results show that it has not run in between.
     fn switches_if_idle(&mut self, worker: &Worker, traffic: ProgramId) -> Option<u64> {
         let mut ports = self.live.awaiting_ports(traffic).into_iter();
         let awaits_reply = ports.any(|port| self.tracker.may_own(worker, port));
@@ -432,8 +434,9 @@ impl<'a, 'b> Session<'a, 'b> {
         Ok((!is_active).then(|| start.elapsed()))
     }
 
-    /// Returns the pause of a [`step`](Self::step) if a program is idle after it, and otherwise
-    /// zero.
+    /// Returns how much of `pause`, the time for which [`step`](Self::step) has slept, counts as
+    /// idle time of `program`. That is all of it if the program is now idle and is not waiting for
+    /// the database, and otherwise zero.
     fn idle_part(&mut self, pause: Option<Duration>, program: ProgramId) -> Duration {
         let pause =
             pause.filter(|_| !self.live.awaits_server(program) && self.live.is_idle(program));

@@ -48,9 +48,9 @@ pub(super) struct Key {
 /// How a request has ended.
 pub(super) struct Ending<'a> {
     pub(super) request: &'a HttpRequest,
-    /// Its response, whose status is 0 if there was none.
+    /// The response to the request, whose status is 0 if there was none.
     pub(super) reply: Reply,
-    /// Why it cannot be sent again, if that is so.
+    /// Why the request cannot be sent again, if it cannot.
     pub(super) obstacle: Option<String>,
     /// Set if the sandbox has denied the application server an operation during the request. Like
     /// `obstacle`, this keeps the request from being raced.
@@ -91,13 +91,15 @@ pub(super) struct Tracker<'a> {
     dialect: Dialect,
     /// The command that starts the application, with `{port}` in it.
     command: Arc<[String]>,
-    /// The traffic command, once it has been started.
+    /// The user's command that sends the HTTP requests (the *traffic command*), once it has been
+    /// started.
     pub(super) traffic: Option<ProgramId>,
     traffic_statements: u64,
     /// For each client port of a database connection, the Node.js test process or thread that has
     /// opened it.
     owners: BTreeMap<u16, Worker>,
-    /// The tables that exist before the traffic command runs, which the server will find in a race.
+    /// The tables that exist after the setup, before the user's command sends any requests. These
+    /// are the tables that the application server will find in a race.
     setup: Option<Catalog>,
     /// The latest rows that have been read.
     rows: Rows,
@@ -316,7 +318,8 @@ impl<'a> Tracker<'a> {
         owner.is_none_or(|owner| owner == worker)
     }
 
-    /// Returns whether an instance may have sent a statement.
+    /// Returns whether this instance of the application, which is either the separate server or one
+    /// inside a test process, may have sent the statement `sent`.
     fn is_sender(&self, instance: &Instance, sent: &Sent) -> bool {
         let is_traffic = self.traffic == Some(sent.session.program);
         match instance {
@@ -420,8 +423,10 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Returns the position of the test of a request. That is a new one if the traffic command has
-    /// changed the rows since the previous request to the same instance.
+    /// Returns the index in `self.tests` of the test to which a request presumably belongs. A new
+    /// test begins with the first request to an instance of the application, and whenever the
+    /// command that sends the requests has itself changed rows since the previous request to that
+    /// instance.
     fn test_of(&mut self, instance: &Instance, watch: &Watch) -> usize {
         let is_seeded = |latest: &LatestTest| match (&latest.after, &watch.before) {
             (Some(after), Some((_, before))) => {

@@ -87,7 +87,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.
     fn version(&self) -> String;
 
-    /// Returns the timeouts of a new session, if the server looks for deadlocks only after a delay.
+    /// Returns the timeouts with which a new session starts, such as PostgreSQL's `lock_timeout`
+    /// and `deadlock_timeout`. Returns `None` for a DBMS that does not delay its deadlock checks.
     fn default_timeouts(&self) -> Option<Timeouts> {
         None
     }
@@ -207,7 +208,8 @@ pub(crate) struct DbmsInfo {
     pub(crate) protocol: WireProtocol,
     /// Whether [`Dbms::reset`] may copy a template instead of running the setup.
     pub(crate) has_templates: bool,
-    /// Whether several requests can share a transaction without `BEGIN`.
+    /// Whether several requests can share an implicit transaction, as those before a `Sync` message
+    /// do in PostgreSQL's extended protocol.
     pub(crate) has_pipelines: bool,
     /// Whether the proxy can put a statement into a transaction block without the client noticing.
     pub(crate) can_defer_commit: bool,

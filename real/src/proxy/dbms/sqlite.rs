@@ -128,7 +128,8 @@ pub(super) fn new(
     }))
 }
 
-/// Converts the failure of an operation on Rowlock's own copies of the database.
+/// Converts an error on one of Rowlock's own copies of the SQLite file into an error that stops the
+/// run.
 pub(crate) fn unusable(error: DbError) -> Halt {
     Halt::server("cannot prepare a copy of the SQLite file")(error)
 }
@@ -230,14 +231,15 @@ impl Sqlite {
             .map_err(unusable)
     }
 
-    /// Returns a new copy of the initial state. The previous copy must have been dropped.
+    /// Returns a new copy of the database file that each run starts from. The previous copy must
+    /// have been dropped, because all copies have the same path.
     pub(crate) fn copy_template(&self) -> Result<DatabaseCopy, Halt> {
         let path = self.directory.path().join("committed.db");
         self.template.borrow_mut().save(&path).map_err(unusable)?;
         Ok(DatabaseCopy::new(path, self.runtime.clone(), self.sandbox))
     }
 
-    /// Replaces the initial state with the database at a path.
+    /// Replaces the database file that each run starts from with a copy of the one at `path`.
     fn load_template(&self, path: &Path) -> Result<(), Halt> {
         let mut template = self.template.borrow_mut();
         // The query makes SQLite recover the file from its journal now, if necessary. Otherwise

@@ -13,7 +13,8 @@ use super::{BATCH_ROWS, Query, mysql};
 /// The number of rows of one table above which a database is not copied.
 const MAX_ROWS: usize = 1_000_000;
 
-/// The number of expressions in one query. SQLite allows 500 terms in a compound one.
+/// The maximum number of SQL expressions that `evaluate` combines into one query. SQLite allows at
+/// most 500 terms in a compound `SELECT`.
 const EXPRESSIONS_PER_QUERY: usize = 200;
 
 /// Lists the table, the name and the type of each column that can be inserted into, the table's
@@ -147,7 +148,8 @@ fn quote(name: &str, dialect: Dialect) -> String {
     }
 }
 
-/// Returns the last part of a qualified name of PostgreSQL, if the first is `schema`.
+/// Removes the prefix `schema` from a qualified PostgreSQL name, so that `public.job` becomes
+/// `job`. Returns `None` if the name is in another schema.
 fn name_in<'a>(qualified: &'a str, schema: &str) -> Option<&'a str> {
     let quoted = || qualified.strip_prefix(&quote(schema, Dialect::Postgres));
     let rest = qualified.strip_prefix(schema).or_else(quoted)?;
@@ -286,7 +288,7 @@ impl Catalog {
         self.dialect
     }
 
-    /// Returns its tables, sorted by name.
+    /// Returns the tables of the database, sorted by name.
     pub fn tables(&self) -> &[CatalogTable] {
         &self.tables
     }
@@ -361,7 +363,8 @@ impl Catalog {
         Ok(rows)
     }
 
-    /// Returns a script that inserts the current rows of a table, as for [`rows`](Self::rows).
+    /// Returns a script in the dialect `target` that inserts the current rows of `table`. `target`
+    /// can differ from the dialect of the database only if the database is SQLite.
     ///
     /// # Errors
     /// Returns the message of a query that has failed.

@@ -9,7 +9,7 @@ use rowlock_oracle::{Table, without};
 /// The number of changed rows of one table that the description of a transaction shows.
 const ROWS_SHOWN: usize = 5;
 
-/// The change of one table.
+/// The rows of one table that have been inserted, updated or deleted.
 #[derive(Debug)]
 pub(crate) struct TableChange {
     /// The table, without its rows.
@@ -19,8 +19,9 @@ pub(crate) struct TableChange {
     pub(crate) rows: Vec<(Option<Row>, Option<Row>)>,
 }
 
-/// Returns the changes to the tables that exist afterward. A row counts as updated if its first column, which
-/// is usually its key, has kept its value.
+/// Compares two snapshots of a database, and returns the changed rows of each table in `after`. An
+/// old and a new row count as one update if they have the same value in the first column, which is
+/// usually the key.
 pub(super) fn changes(before: &[Table], after: &[Table]) -> Vec<TableChange> {
     let change = |new: &Table| {
         let old = before.iter().find(|old| old.name == new.name);

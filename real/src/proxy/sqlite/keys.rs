@@ -26,7 +26,8 @@ const TABLES: &str = r#"SELECT name, format('"%w"', name), sql FROM sqlite_schem
 const PREPARATION: &str = "CREATE TABLE rowlock_counter (id INTEGER PRIMARY KEY AUTOINCREMENT);
     DROP TABLE rowlock_counter; PRAGMA writable_schema = ON";
 
-/// The number of keys that the first table skips. The second skips twice as many, and so on.
+/// The amount by which the first table's `AUTOINCREMENT` counter is advanced, so that it generates
+/// other keys than in a normal run. The second table's is advanced twice as far, and so on.
 const GAP: usize = 100;
 
 pub(super) fn skip_keys(copy: &mut DatabaseCopy) -> Result<(), DbError> {

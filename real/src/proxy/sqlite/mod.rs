@@ -106,12 +106,14 @@ pub(crate) struct FileRun<'a> {
     /// The statements for which an event has recorded that they wait for a lock. Each entry is the
     /// index of the process and the ID of the statement.
     waiting: Vec<(usize, u64)>,
-    /// The call stack of each event that has one.
+    /// The application's call stack for each event of the run, by the index of the event. Events
+    /// without a known stack have no entry.
     pub(super) stacks: BTreeMap<usize, CallStack>,
 }
 
 impl<'a> FileRun<'a> {
-    /// Starts from the initial state of the database.
+    /// Creates the state for a new run, with a fresh copy of the initial database. `rules` selects
+    /// the lock operations at which programs are paused.
     pub(super) fn new(dbms: &'a Sqlite, rules: StopRules) -> Result<FileRun<'a>, Halt> {
         // Start the virtual clock at a whole millisecond, so that its readings are rounded in the
         // same way in every run.
@@ -215,7 +217,8 @@ impl<'a> FileRun<'a> {
         keys::skip_keys(&mut self.copy).map_err(unusable)
     }
 
-    /// Makes the result of a setup command the initial state.
+    /// Saves the database file, as a setup command has left it, as the file that later runs start
+    /// from.
     pub(super) fn save_template(&self) -> Result<(), Halt> {
         self.installed
             .iter()
@@ -261,7 +264,8 @@ fn doubt(file_use: &FileUse) -> Option<String> {
 }
 
 impl Execution<'_> {
-    /// Returns the threads of a process that have stopped at the locks of the file.
+    /// Returns the threads of a process that Rowlock has paused at a lock operation on the SQLite
+    /// file.
     pub(crate) fn stops(&self, process: usize) -> Vec<Stop> {
         let member = &self.members[process];
         let driver = member.driver().filter(|_| member.phase != Phase::Ended);
@@ -375,7 +379,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Copies the file again, and returns the rows that have been committed since the last copy.
+    /// Refreshes Rowlock's private copy of the programs' SQLite file, and returns the row changes
+    /// that have been committed since the previous copy.
     fn read_changes(&mut self) -> Result<Vec<TableChange>, Halt> {
         let known = self.file.as_mut().and_then(|file| file.tables.take());
         let before = known.map_or_else(|| self.tables(), Ok)?;

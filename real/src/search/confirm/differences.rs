@@ -19,7 +19,8 @@ use crate::postgres::decode::{self, Format};
 use crate::postgres::encode;
 use crate::postgres::types::TypeNames;
 
-/// Returns whether the number of affected rows is a result of a command.
+/// Returns whether the number of affected rows is meaningful for this command, as it is for a write
+/// or a `CALL`.
 fn counts_rows(verb: Verb) -> bool {
     verb.is_write() || verb == Verb::Call
 }
@@ -34,7 +35,7 @@ pub(super) struct Differences<'a> {
     violation: &'a Violation,
     dialect: Dialect,
     comparison: Comparison,
-    /// Describes the first difference.
+    /// A description of the first difference between the real server's run and the simulator's.
     pub(super) first: Option<String>,
     /// Describes the first difference that is more than a differing value, such as another
     /// statement or another number of rows. Such differences are not listed in `values`.
@@ -43,12 +44,14 @@ pub(super) struct Differences<'a> {
     /// Whether the run differs in more than values, so that the programs may have taken other
     /// paths.
     pub(super) has_diverged: bool,
-    /// Describes the first result that matters and could not be compared in full.
+    /// A message about the first result that could not be fully compared with the simulator's.
+    /// Statements that use no table, sequence or lock do not count.
     pub(super) uncompared: Option<String>,
     /// The statements whose results differed from the simulator's or could not be compared, but are
     /// ignored because they use no table, sequence or lock. An example is `SELECT version()`.
     pub(super) ignored: Vec<Arc<str>>,
-    /// The outcome of each event that was compared.
+    /// The outcome of each event of the schedule on the real server, or `None` if the event has not
+    /// been compared with the simulator.
     pub(super) outcomes: Vec<Option<ObservedOutcome>>,
 }
 
@@ -86,7 +89,8 @@ impl<'a> Differences<'a> {
             .any(|trace| trace.local_steps.contains(&number))
     }
 
-    /// Records a difference, after which the programs may have taken other paths.
+    /// Records a difference from the simulator at the event with index `number`, and notes that the
+    /// programs may no longer be running the same code as in the counterexample.
     pub(super) fn diverge(&mut self, number: usize, description: String) {
         self.has_diverged = true;
         self.differ(number, description);
@@ -98,7 +102,10 @@ impl<'a> Differences<'a> {
         self.first_in_form.get_or_insert_with(text);
     }
 
-    /// Records a difference between two lists of values, which may be generated ones.
+    /// Records where the simulator's values (`expected`) and the server's (`actual`) differ in the
+    /// event `number`. They come from its result if `is_result` is true, and otherwise from its
+    /// statement. Each differing value is kept, so that another run can show whether it is merely
+    /// generated, like a timestamp.
     fn differ_in_values(
         &mut self,
         (number, is_result): (usize, bool),
@@ -142,7 +149,8 @@ impl<'a> Differences<'a> {
         }
     }
 
-    /// Compares the statement that a program sends with that of an event.
+    /// Compares the statement that a program sends to the real server with the one that it sent to
+    /// the simulator in the event `number`, and records a significant difference.
     pub(super) fn compare_statement(&mut self, number: usize, actual: &Statement) {
         let event = self.event(number);
         let Some(expected) = &event.statement else {
@@ -241,7 +249,9 @@ impl<'a> Differences<'a> {
         });
     }
 
-    /// Records that a result of an event cannot be compared.
+    /// Records that the result of the event `number` cannot be compared with the simulator's, for
+    /// the given `reason`. The result is just ignored if the statement uses no table, sequence or
+    /// lock.
     fn leave_out(&mut self, number: usize, reason: &str) {
         if self.is_local(number) {
             return self.ignore(number);

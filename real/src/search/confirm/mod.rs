@@ -61,7 +61,8 @@ const NO_DEADLOCK_CHECK: Duration = Duration::from_secs(3_600);
 /// The maximum time to wait for a request or a result that the schedule expects.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long to wait for the next request or the exit of an idle program before the next event.
+/// How long to wait for an idle program to send a request or to exit, before continuing with the
+/// next event of the schedule.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long the processes may be idle after the end of the schedule.
@@ -106,7 +107,8 @@ enum Mode {
 pub struct ConfirmationRun {
     /// Whether the server showed the violation.
     pub confirmation: Confirmation,
-    /// The outcome of each event, as far as it was compared in the order of the schedule.
+    /// The outcome of each event of the schedule on the real server, or `None` for an event that
+    /// was not compared. The list is empty if the runs could not follow the schedule's exact order.
     pub outcomes: Vec<Option<ObservedOutcome>>,
     /// The statements whose results were allowed to differ from the simulator's, because they use
     /// no table, sequence or lock. It is filled only if the confirmation rests on all other results
@@ -130,7 +132,7 @@ struct SimulatedViolation<'a> {
     case: &'a Case,
     violation: &'a Violation,
     server_ids: &'a [(ServerIdKind, i64)],
-    /// The seed of the check that found it.
+    /// The random seed of the check that has found the violation.
     seed: u64,
 }
 
@@ -147,7 +149,7 @@ impl SimulatedViolation<'_> {
     }
 }
 
-/// The result of one run.
+/// The result of one attempt to reproduce a counterexample of the simulator on a real server.
 struct Attempt<'a> {
     is_violated: bool,
     /// Explains why the run on the server does not count as the violation, if there is a specific
@@ -350,7 +352,8 @@ fn has_clock_jump(violation: &Violation) -> bool {
     events.any(|event| matches!(event.choice, Choice::Advance(_)))
 }
 
-/// Runs the processes one after another, if the violated property needs that.
+/// Runs the processes one after another, to learn which outcomes and failures occur without
+/// concurrency. Returns an empty result if `violation` can be confirmed without that comparison.
 fn serial_runs(runner: &mut ServerRunner<'_>, violation: &Violation) -> Result<SerialRuns, Halt> {
     let case = runner.case;
     if is_judged(violation) {
@@ -663,10 +666,12 @@ enum End {
     Unfinished,
 }
 
-/// Performs the events of a schedule in a run.
+/// Makes a run on a real server follow the schedule of a counterexample, event by event, and
+/// records how the run differs from the simulator's.
 struct Follower<'a, 'b> {
-    /// Declared before `run` so that it is dropped first. Paused server processes must resume
-    /// before the run terminates them.
+    /// The mechanisms that pause statements midway. This field is declared before `run` so that it
+    /// is dropped first, because paused server processes must resume before the run terminates
+    /// them.
     pauses: Pauses,
     run: Execution<'a>,
     events: &'a [Event],
@@ -681,7 +686,8 @@ struct Follower<'a, 'b> {
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
     ends_idle: bool,
-    /// The programs that the schedule has started again, whose further events are skipped.
+    /// The indexes of the processes that the schedule restarts after they have ended. A run on a
+    /// real server never restarts a program, so their later events are skipped.
     restarted: Vec<usize>,
 }
 
@@ -697,7 +703,9 @@ enum Match {
 }
 
 impl Follower<'_, '_> {
-    /// Like [`follow`](Self::follow), after the delay that `pacer` asks for.
+    /// Waits for the delay that `pacer` has planned in order to get the right deadlock victim, and
+    /// then performs the event `number`. Returns whether the run can follow the schedule any
+    /// further.
     fn follow_paced(&mut self, number: usize, pacer: &mut Pacer) -> Result<bool, Halt> {
         self.run.sleep(pacer.delay())?;
         let start = Instant::now();
@@ -955,7 +963,9 @@ impl Follower<'_, '_> {
         Ok(self.run.suspended.set(&late)?)
     }
 
-    /// Arranges for a connection's statement to pause where this event says.
+    /// Arranges for the statement on the connection `at` to pause at the point that the event
+    /// `number` names, if any. In `Mode::Racing`, the statement instead runs concurrently with the
+    /// next event.
     fn prepare_pause(&mut self, number: usize, at: usize) -> Result<(), Halt> {
         let point = self.events[number].preemption_point();
         match self.mode {
@@ -977,7 +987,9 @@ impl Follower<'_, '_> {
         points.any(|point| point.kind == PointKind::Commit)
     }
 
-    /// Arranges the pauses of a statement that begins to run in this event.
+    /// Arranges the pauses of the statement that the event `number` starts on the connection `at`.
+    /// That includes a pause before its implicit commit in a later event, which must be set up
+    /// before the statement is sent.
     fn prepare_statement_pauses(&mut self, number: usize, at: usize) -> Result<(), Halt> {
         self.prepare_pause(number, at)?;
         if matches!(self.mode, Mode::Forced(_)) && self.pauses_before_commit(number) {
@@ -1134,7 +1146,9 @@ impl Follower<'_, '_> {
         })
     }
 
-    /// Compares the state of a connection's request with the outcome of an event.
+    /// Compares the result of the request on the connection `at`, or the fact that it is still
+    /// waiting, with the outcome that the event `number` had on the simulator. Records any
+    /// difference.
     fn compare(&mut self, number: usize, at: usize) {
         let connection = &self.run.connections[at];
         let (actual, earlier) = match (&connection.running, &connection.outcome) {
@@ -1152,7 +1166,8 @@ impl Follower<'_, '_> {
         self.differences.compare_outcome(number, actual, earlier);
     }
 
-    /// Lets the processes run to their ends.
+    /// Lifts all pauses after the schedule has been followed, and lets the processes continue until
+    /// they finish, violate a property, get stuck or run out of time.
     fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
         self.run.suspended.resume(|_| true);
         self.run.holds_reports = false;

@@ -82,7 +82,9 @@ struct Search<'a> {
     /// The values that the `volatile` columns of query results had in the concurrent run, as text.
     /// A later statement that contains one of them cannot be repeated faithfully.
     generated: BTreeSet<String>,
-    /// The rows that differed from the original ones only in their values.
+    /// The results and tables of the serial runs that differed from those of the concurrent run
+    /// only in their values. They are compared with a second pass over the same orders, to find the
+    /// columns that hold generated values.
     mismatches: Vec<(Source, Vec<Row>)>,
     /// A reason why finding no equivalent serial order would not prove a violation, such as a
     /// statement that uses a generated value. The result is then inconclusive.
@@ -285,7 +287,8 @@ impl Search<'_> {
         is_same
     }
 
-    /// Runs a transaction. Returns whether each statement had its original result.
+    /// Repeats the committed transaction with the index `number`. Returns whether each statement
+    /// had the same result as in the concurrent run.
     fn send(&mut self, run: &mut Execution<'_>, number: usize) -> Result<bool, Halt> {
         let transaction = &self.history.transactions[number];
         let at = self.session(run, transaction)?;

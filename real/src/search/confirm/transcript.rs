@@ -31,8 +31,8 @@ pub struct RecordingOptions {
 /// One serial run on a server.
 #[derive(Clone, Debug)]
 pub struct Transcript {
-    /// The setup, followed by the initial rows. It is empty if the run started from the same state
-    /// as the previous one.
+    /// The log of the database's setup, followed by an entry with the initial rows of the tables.
+    /// It is empty if the run started from the same state as the previous one.
     pub setup: Vec<TimedEntry>,
     /// The requests of the processes, followed by the final state.
     pub run: Vec<TimedEntry>,
@@ -55,7 +55,8 @@ impl Execution<'_> {
     }
 }
 
-/// Puts the database into its initial state. Returns the setup, if it had to run.
+/// Puts the database into its initial state. Returns the log of the setup, which is empty if the
+/// setup did not have to run again.
 fn record_setup(
     database: &mut Database,
     case: &Case,

@@ -143,13 +143,15 @@ impl<'a> MemoryWatch<'a> {
         entry.or_insert(access.map(Arc::new)).clone()
     }
 
-    /// Returns the accesses that the request of a process has made in its test.
+    /// Returns the tables used by each statement that the HTTP request of `process` sent when its
+    /// test was recorded.
     fn recorded(&mut self, resolve: Resolve<'_>, process: usize) -> Vec<Arc<TableUse>> {
         let all = self.recordings[process].statements.iter();
         all.filter_map(|sql| self.access(resolve, sql)).collect()
     }
 
-    /// Returns the tables that the requests have written, in their tests or since.
+    /// Returns the tables that the HTTP requests of the race have written, either when their tests
+    /// were recorded or in the runs of the race.
     fn written(&mut self, resolve: Resolve<'_>) -> BTreeSet<Arc<str>> {
         let processes = 0..self.recordings.len();
         let recorded = Vec::from_iter(processes.flat_map(|at| self.recorded(resolve, at)));

@@ -32,7 +32,8 @@ pub(crate) enum Object {
     Waits,
     /// The dependencies between PostgreSQL's serializable transactions.
     Serialization,
-    /// The order of the server's timestamps.
+    /// The current time. A statement that reads it, as with `now()`, counts as writing this object,
+    /// because the timestamps of two statements show which ran first.
     Clock,
     /// The sequence of states and events that the checked properties observe. A step writes this
     /// object if a property can see its effect, so that the search tries both orders of two such

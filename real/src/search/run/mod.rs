@@ -266,9 +266,10 @@ pub(crate) struct Breach {
 #[derive(Debug)]
 pub(crate) struct DataFlow {
     pub(crate) trace: Trace,
-    /// The reads and writes of each step. Its `property_input`, which says what the violated
-    /// property has looked at, refers to the last of the [`RunRecord::breaches`]. It does not yet
-    /// reflect the comparison with the serial runs.
+    /// The reads and writes of each step. The field `property_input`, which says what the violated
+    /// property has checked, is set for the last of the [`RunRecord::breaches`]. The run is
+    /// compared with the serial runs only later, so a caller that reports a violation from that
+    /// comparison must replace `property_input`.
     pub(crate) observed: Observed,
     /// The text of each line that a program has reported to Rowlock, such as `job 1 handled`, with
     /// the index of the event that preceded it.

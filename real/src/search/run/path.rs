@@ -38,7 +38,8 @@ impl Move {
         matches!(self, Move::Lose(..) | Move::Crash(_) | Move::Delay(_))
     }
 
-    /// Replaces the index of its connection, if it has one.
+    /// Returns this move with its connection index translated by `map`, or `None` if `map` returns
+    /// `None`. A move that names no connection is returned unchanged.
     pub(crate) fn map_connection(self, map: impl Fn(usize) -> Option<usize>) -> Option<Move> {
         Some(match self {
             Move::Release(at) => Move::Release(map(at)?),
@@ -113,11 +114,13 @@ pub(crate) struct Step {
     /// Whether the results may depend on a decision of the database server that the search cannot
     /// control, such as which of several waiting statements gets a lock first.
     pub(crate) may_vary: bool,
-    /// The processes that took part, in ascending order, with their enabled moves afterward.
+    /// The indexes of the processes that took part in this step, in ascending order, each with the
+    /// moves that it can make after the step.
     pub(crate) enabled: Vec<(usize, EnabledMoves)>,
 }
 
-/// The steps of a run.
+/// The scheduling decisions of one concurrent run, in order, with the alternatives that were
+/// possible at each point.
 #[derive(Debug, Default)]
 pub(crate) struct Path {
     /// Whether the run is in *lockstep*, which means that the processes alternate after every step.

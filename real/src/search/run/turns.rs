@@ -7,7 +7,8 @@ use rowlock_scenarios::Case;
 
 use crate::halt::Halt;
 
-/// The maximum number of serial orders.
+/// The maximum number of orders in which the processes of a case are run one after another. If a
+/// case has more, the search stops at this limit.
 const MAX_ORDERS: usize = 120;
 
 /// If a case has at most this many [turns](Turn) (processes or HTTP requests), all their
@@ -68,7 +69,10 @@ pub(crate) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {
         .collect()
 }
 
-/// Returns the serial orders of a case.
+/// Returns the orders in which the processes or HTTP requests of a case can run one after another.
+/// If there are more than `MAX_EXCHANGED_TURNS` processes or requests, the orders that only
+/// exchange identical processes are omitted, except for one. Fails with a limit if there are more
+/// than `MAX_ORDERS` orders.
 pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
     let turns = turns(case);
     let exchanges = turns.len() <= MAX_EXCHANGED_TURNS;

@@ -21,7 +21,7 @@ use crate::search::run::Breach;
 pub(crate) const OBSERVABLE: [Guarantee; 3] =
     [Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
 
-/// The state of the properties in one run.
+/// Evaluates the user's properties and the built-in checks during one run.
 pub(crate) struct Checks<'a> {
     case: &'a Case,
     /// The only property to check, or `None` for all that the case has.
@@ -30,7 +30,7 @@ pub(crate) struct Checks<'a> {
     /// The tables and the time at the start of the run. They are recorded only if the outcome is
     /// going to be compared with the serial runs in `oracle`.
     start: Option<Start>,
-    /// The process whose failure has been reported.
+    /// The index of the first process whose failure has been reported as a violation.
     pub(crate) failed: Option<usize>,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
@@ -99,7 +99,8 @@ impl<'a> Checks<'a> {
         }
     }
 
-    /// Checks the current state and what has happened since the last call.
+    /// Checks the properties against the current rows and against the events since the last call,
+    /// such as a deadlock or the failure of a process. Returns the violation, if there is one.
     pub(crate) fn after_step(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
         self.run_queries(run, |when| when != When::AtEnd)?;
         for observation in std::mem::take(&mut run.observations) {

@@ -67,7 +67,8 @@ pub(crate) struct CommitLog {
     extent: Option<usize>,
     /// The connections whose transactions may write.
     writers: BTreeSet<usize>,
-    /// Whether a statement continued in further requests, which are not recorded.
+    /// Whether the log is incomplete, because a statement continued in further requests that are
+    /// not recorded, such as `COPY` data or fetches from a portal.
     pub(crate) is_partial: bool,
     /// The tables in which a lost update can be detected only from the order of reads and commits,
     /// because their values cannot be compared. See
@@ -259,7 +260,8 @@ impl Listener for CommitLog {
         }
     }
 
-    /// Only one connection of a SQLite file can write at a time, so all those of a process count as
+    /// Logs the statements, errors and commit of one step of a program on SQLite. Only one
+    /// connection to the file can write at a time, so all connections of a process are logged as
     /// one.
     fn on_file_step(&mut self, run: &mut Execution<'_>, step: &FileStep) {
         let process = step.process;

@@ -263,7 +263,8 @@ pub(super) fn follow(
     Ok(record)
 }
 
-/// Adds the events, the answers and the activity of a run that has stopped to its record.
+/// Completes `record` once `run` has stopped. It adds the events, the HTTP answers, and facts about
+/// what the run has exercised, such as whether the processes competed for rows or locks.
 pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     record.activity = std::mem::take(&mut run.activity);
     let activity = &mut record.activity;

@@ -17,14 +17,16 @@ use crate::search::options::LazyTable;
 /// The rows that are inserted after the setup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InitialRows {
-    /// The script that inserts them, unless the setup does that itself.
+    /// The SQL script that inserts the initial rows, or `None` if the setup inserts them itself.
     pub(super) script: Option<Arc<str>>,
-    /// The tables that it leaves empty.
+    /// The tables that `script` leaves empty to save time, because no statement has needed their
+    /// rows yet.
     omitted: Vec<Arc<LazyTable>>,
 }
 
 impl InitialRows {
-    /// Combines the script `rows` with those of the lazy tables that have been needed so far.
+    /// Combines the SQL script `rows` with the scripts of those `lazy_tables` that some statement
+    /// has needed so far. The other lazy tables stay empty.
     pub(super) fn new(rows: &str, lazy_tables: &[Arc<LazyTable>]) -> InitialRows {
         let tables = lazy_tables.iter().cloned();
         let (needed, omitted): (Vec<_>, Vec<_>) =
@@ -37,7 +39,8 @@ impl InitialRows {
         }
     }
 
-    /// Fails if a run has needed one of the omitted tables.
+    /// Fails with `Retry::MissingTable` if a statement has needed a table that was left empty, so
+    /// that the caller can load its rows and try again.
     pub(super) fn check(&self) -> Result<(), Halt> {
         if self.omitted.iter().any(|t| t.is_needed.load(Relaxed)) {
             return Err(Halt::Retry(Retry::MissingTable));

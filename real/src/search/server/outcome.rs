@@ -26,7 +26,8 @@ impl Execution<'_> {
             .map_or_else(now_micros, FileRun::now_micros)
     }
 
-    /// Starts to record the parts of an [outcome](Self::outcome).
+    /// Starts to log commits, and returns the initial tables and the current time.
+    /// [`outcome`](Self::outcome) needs these to describe what the run has done.
     pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
         self.log_commits();
         Ok(Start {

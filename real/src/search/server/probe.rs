@@ -27,18 +27,19 @@ pub struct Probe {
 /// The result of one request of a [`Probe`].
 #[derive(Clone, Debug, Default)]
 pub struct ProbedTurn {
-    /// Its answer, if it got one.
+    /// The application's response to the request, if there was one.
     pub answer: Option<Answer>,
-    /// All the SQL that it has sent.
+    /// The SQL statements that the application has sent while it handled the request.
     pub statements: Vec<Statement>,
-    /// Whether the server has answered any of it with an error.
+    /// Whether the database has answered any of `statements` with an error.
     pub has_sql_error: bool,
     /// The command and the table (in lowercase) of each committed write that has affected a row, in
     /// the order in which they were made.
     pub writes: Vec<(Verb, String)>,
     /// The contents of the tables after the request, in the same order as in [`Probe::initial`].
     pub tables: Vec<Table>,
-    /// The last value of each of PostgreSQL's sequences after it, by their qualified names.
+    /// The last value of each PostgreSQL sequence after the request, by the qualified name of the
+    /// sequence.
     pub sequences: BTreeMap<String, i64>,
 }
 
@@ -140,9 +141,11 @@ impl Execution<'_> {
 }
 
 impl ServerRunner<'_> {
-    /// See [`Proxy::probe`](crate::proxy::Proxy::probe). Unlike other serial runs, it does not
-    /// check for state in the memory of the application servers. The initial rows may differ from
-    /// those of any test, so a request may rightly behave differently than it did there.
+    /// Sends the HTTP requests of the processes in `order` one after another, and returns the
+    /// effects of each. If `order` is empty, this only loads the initial rows. Unlike other serial
+    /// runs, it does not check for state in the memory of the application servers. The initial rows
+    /// may differ from those of any test, so a request may rightly behave differently than it did
+    /// there.
     pub(crate) fn probe(&mut self, order: &[usize]) -> Result<Probe, Halt> {
         let case = self.case;
         if order.is_empty() {

@@ -35,7 +35,9 @@ impl Database {
         result
     }
 
-    /// Like [`reset`](Self::reset), but a search restores only the written tables if it can.
+    /// Puts the database into its initial state. During a search, this restores only the tables
+    /// that have been written, if that is possible. Otherwise it does a full
+    /// [`reset`](Self::reset).
     pub(super) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         if let Some(result) = self.restore_saved(case) {
             return result;
@@ -73,7 +75,8 @@ impl Database {
         self.catalog_facts.clone()?.downcast().ok()
     }
 
-    /// See [`Analysis::reach`].
+    /// Returns the tables that the statements in `sql` can access, directly or indirectly. Returns
+    /// `None` if the catalog of the database has not been analyzed.
     pub(super) fn reach(&self, sql: &str) -> Option<Reach> {
         Some(self.analysis()?.reach(sql))
     }
@@ -128,7 +131,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Fires the timers of the servers that could otherwise fire during their requests.
+    /// Fires those timers of the application servers that are almost due, before any request is
+    /// sent. Their statements could otherwise be mixed with those of a request.
     fn expire_imminent_timers(&mut self, case: &Case) -> Result<(), Halt> {
         for process in 0..self.members.len() {
             for _ in 0..Instance::IMMINENT_TIMERS_MAX {

@@ -213,7 +213,9 @@ impl Execution<'_> {
         })
     }
 
-    /// Compares the statements of a run that has ended with those of the earlier ones.
+    /// Compares the statements of each answered HTTP request in this finished run with those of
+    /// earlier runs. Fails if a difference suggests that an application server keeps state in
+    /// memory.
     pub(super) fn watch_run(&self, watch: &mut MemoryWatch<'_>) -> Result<(), MemorySymptom> {
         self.mark_servers_as_used();
         for (process, member) in self.members.iter().enumerate() {

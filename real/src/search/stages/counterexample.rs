@@ -113,7 +113,8 @@ impl Counterexample {
         self.finding().map(|finding| finding.kind)
     }
 
-    /// Returns whether another run of its order has had a violation that is at least as severe.
+    /// Returns whether `repeated`, the violation from another run of this counterexample's order,
+    /// is at least as severe as the original violation.
     pub(super) fn is_reproduced_by(&self, repeated: &Violation) -> bool {
         repeated.finding.as_ref().map(|finding| finding.kind) <= self.kind()
     }

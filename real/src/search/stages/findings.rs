@@ -8,7 +8,8 @@ use rowlock_oracle::windows::is_explained_by;
 use super::counterexample::Counterexample;
 use crate::search::run::Order;
 
-/// The violations after which a search has continued.
+/// The violations that a search has found without stopping at them. Each is reported only if a
+/// second run reproduces it.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// The counterexamples that have been chosen to be run again. A counterexample is removed when
@@ -48,13 +49,15 @@ impl Findings {
         Some(&counterexample.order)
     }
 
-    /// Returns whether a counterexample shows something that the selected ones do not.
+    /// Returns whether `found` shows a problem that is not covered by the counterexamples that have
+    /// already been chosen to be run again.
     pub(super) fn is_new(&self, found: &Counterexample) -> bool {
         !self.selected.iter().any(|known| known.supersedes(found))
             && (found.window_start.is_some() || !windows_explain(&self.selected, found.finding()))
     }
 
-    /// Notes that a new counterexample is going to be reproduced.
+    /// Adds `found` to the counterexamples that have been chosen to be run again, and removes those
+    /// that it makes redundant.
     pub(super) fn select(&mut self, found: &Counterexample) {
         self.selected.retain(|known| !found.supersedes(known));
         self.selected.push(found.clone());

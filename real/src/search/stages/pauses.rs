@@ -164,7 +164,9 @@ impl Group {
 }
 
 impl PausedRuns {
-    /// Adds a run, which has ended with this counterexample or without any.
+    /// Records what a concurrent run shows about the process that moved first: the result of
+    /// pausing it, or its steps if it ran without a pause. `counterexample` is the violation of the
+    /// run, if it had one.
     pub(super) fn add(
         &mut self,
         runner: &dyn Runner,

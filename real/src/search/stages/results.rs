@@ -20,7 +20,8 @@ use crate::search::run::{Runner, retry};
 /// The note of a search that passes although a statement was the victim of a deadlock.
 const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
 
-/// The results of the stages so far. They remain when a limit stops the search.
+/// What a search has produced so far: its serial runs, its concurrent runs and its findings. These
+/// can still be reported if a limit stops the search.
 pub(crate) struct StageResults<'a> {
     pub(crate) options: &'a SearchOptions<'a>,
     pub(crate) serial: SerialRuns,
@@ -87,8 +88,9 @@ impl<'a> StageResults<'a> {
         }
     }
 
-    /// Records the panic that has ended the stages, and returns their verdict apart from the
-    /// findings. Returns `None` if there is no violation to save.
+    /// Records a note about the panic that has ended the search, and returns a verdict, so that
+    /// what was already found is not lost. That is the violation whose cause was being looked for,
+    /// or else `incomplete` if there are other findings. Returns `None` if nothing has been found.
     pub(super) fn verdict_after_panic(&mut self, payload: &(dyn Any + Send)) -> Option<Verdict> {
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or(payload.downcast_ref::<&str>().copied());

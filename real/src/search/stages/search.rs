@@ -42,7 +42,8 @@ const MAX_FRUITLESS_RUNS: u32 = 50;
 /// behaved differently while warming up. See [`Retry::WarmUp`].
 const MAX_WARM_UPS: u32 = 3;
 
-/// The concurrent runs of a case so far.
+/// The state of the search over concurrent orders: what the runs so far have shown, and which
+/// orders remain to be run.
 pub(crate) struct Search<'a> {
     options: &'a SearchOptions<'a>,
     pub(crate) counts: Counts,
@@ -51,7 +52,7 @@ pub(crate) struct Search<'a> {
     pub(super) unfolding: Unfolding,
     /// With [`Orders::Promising`], the beginnings of the orders that have yet to be run.
     promising: VecDeque<Order>,
-    /// The number of [`BOUNDS`] that have been completed.
+    /// The number of preemption bounds in [`BOUNDS`] for which all orders have been covered.
     completed_bounds: usize,
     /// The number of runs since the last one that added a new step or final state to `unfolding`.
     fruitless_runs: u32,
@@ -142,7 +143,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Returns the start of the next run, or `None` if the search is complete.
+    /// Returns the scheduling decisions with which the next run must begin, or `None` if the search
+    /// is complete.
     fn next_prefix(&mut self) -> Result<Option<Order>, Halt> {
         let interrupt = self.options.interrupt;
         let states = self.options.limits.states;
@@ -359,7 +361,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Returns the facts that decide whether the runs have exercised anything.
+    /// Summarizes what the runs have exercised, such as whether any process has written. This
+    /// decides whether a search without a violation has tested nothing, and so is `vacuous`.
     fn facts(&self) -> SearchFacts {
         let case = self.options.case;
         let activity = &self.activity;

@@ -160,7 +160,9 @@ fn may_be_chance(kind: FindingKind) -> bool {
 }
 
 impl SerialRuns {
-    /// Runs an order for the first time.
+    /// Runs a serial order for the first time, and records its outcomes, errors and failures.
+    /// `expected` has the results that its first requests had in their test, which they must have
+    /// again.
     fn add(
         &mut self,
         runner: &mut dyn Runner,
@@ -198,7 +200,7 @@ impl SerialRuns {
             .map_err(Halt::invalid)
     }
 
-    /// Returns the outcome of each order that has ended.
+    /// Returns the final outcome of each serial order in which all processes have finished.
     fn complete(&self) -> impl Iterator<Item = &Run> {
         let complete = self.prefixes.iter().filter(|prefix| prefix.is_complete);
         complete.map(|prefix| &prefix.run)
@@ -225,7 +227,8 @@ impl SerialRuns {
         setup_error(&self.prefixes, failures).map_or(Ok(()), |text| Err(Halt::invalid(text)))
     }
 
-    /// Returns the outcomes and the errors, unless no order has been run.
+    /// Returns the outcomes and the database errors of the serial runs, or `None` if there has been
+    /// no such run.
     pub(crate) fn outcomes(&self) -> Option<(SerialOutcomes, Errors)> {
         let runs = self.complete().cloned().collect();
         let outcomes = SerialOutcomes {

@@ -80,7 +80,8 @@ struct Model {
 /// that remain.
 type Budget = (Option<(usize, Move)>, u32);
 
-/// A state of the model.
+/// A point in a predicted run: the moves that lead to it, and the events that each process has had
+/// so far.
 struct State {
     /// The events in which each process has taken part.
     histories: Vec<Vec<usize>>,
@@ -118,7 +119,8 @@ pub(super) struct Unfolding {
     /// one run. Any other value may be generated, like a UUID. Two steps from different runs could
     /// then seem to use different rows, although they would use the same row within one run.
     stable_values: BTreeSet<Arc<str>>,
-    /// Whether the model has changed since its search began.
+    /// Whether a run has been added since `next_prefix` last began to search the model from
+    /// scratch. That run may have revealed new conflicts, so the model must be searched once more.
     has_changed: bool,
 }
 
@@ -341,7 +343,8 @@ impl Unfolding {
         self.model.is_visible[self.model.events[event].shape]
     }
 
-    /// Returns the moves of a state. The faults come last.
+    /// Returns the moves that are possible in `state`, each with the index of its process. Injected
+    /// faults, such as crashes, come last.
     fn moves(&self, state: &State) -> Vec<(usize, Move)> {
         let processes = 0..self.process_count;
         let mut moves = possible_work(

@@ -30,7 +30,8 @@ pub(super) const EXTRA_REPETITIONS: usize = 6;
 /// sequences, which generate other keys, have a first run of their own.
 #[derive(Clone, Debug)]
 struct FirstRun {
-    /// See [`SerialRecord::outcomes`].
+    /// The outcome (rows, effects and answers) at the start of the run, followed by the outcome
+    /// after each process or request.
     outcomes: Vec<Run>,
     /// The number of later runs that have been compared with it.
     repetitions: usize,
@@ -47,7 +48,8 @@ pub(super) struct VariationCheck {
 }
 
 impl VariationCheck {
-    /// Makes a serial run. A run that does not end is not compared.
+    /// Makes a serial run, and compares it with the first run of the same order to detect random
+    /// behavior. A run in which some process does not finish is not compared.
     pub(super) fn run(
         &mut self,
         runner: &mut dyn Runner,

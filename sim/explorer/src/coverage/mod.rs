@@ -48,7 +48,8 @@ struct StatementCoverage {
     has_matched: bool,
     /// The first error, preferring one that no injected fault explains.
     error: Option<DbError>,
-    /// The first error of class `invalid`, preferring one that is caused by the SQL text.
+    /// The first error of `ErrorClass::Invalid`, such as bad syntax, an unknown name or a wrong
+    /// value. An error that the SQL text causes is preferred to one that depends on the data.
     invalid: Option<DbError>,
     /// The first error that [the statement or the data has caused](is_rejection), such as a
     /// constraint violation, as opposed to timing or an injected fault.
@@ -219,7 +220,8 @@ impl StatementCoverage {
     }
 }
 
-/// Returns whether a process has finished at `node`, or finishes after rolling back.
+/// Returns whether a process does no further work after `node`, a point in its recorded behavior:
+/// it has finished there, or only sends `ROLLBACK` and then finishes.
 fn gives_up(trie: &Trie, node: &Node) -> bool {
     let is_done = |node: &Node| node.finish == Some(Completion::Done);
     let rolls_back = node.pending.len() == 1

@@ -375,8 +375,8 @@ impl Coverage<'_> {
             .collect()
     }
 
-    /// Returns the notes for the declared steps that never run. Consecutive steps with the same
-    /// condition share a note.
+    /// Returns notes on the steps that a process declares, but that no explored run executes.
+    /// Consecutive steps that depend on the same condition share a note.
     fn skipped_step_notes(&self) -> Vec<String> {
         let mut skipped: Vec<(Option<&str>, Vec<String>)> = Vec::new();
         // The conditions of the steps that no run gets past, with `None` for an unconditional step.

@@ -36,7 +36,9 @@ use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
 
-/// A database that memoizes its steps by state, while enabled with [`Memoize::set_memo_mode`].
+/// A wrapper around a simulated database that caches the result of each operation in each server
+/// state, so that repeating the operation only needs a lookup. The cache is enabled with
+/// [`Memoize::set_memo_mode`].
 #[derive(Clone, Debug)]
 pub struct Memoized(RefCell<LazyServer>);
 

@@ -15,8 +15,8 @@ use rustc_hash::FxHashMap;
 /// The maximum number of entries in the memo table. The table is cleared when it grows larger.
 const ENTRIES_MAX: usize = 1 << 17;
 
-/// The maximum number of interned responses. Their ids are never reused, because callers may keep
-/// them indefinitely.
+/// The maximum number of distinct server responses that are stored and referred to by id. These ids
+/// are never reused, because callers may keep them indefinitely.
 const RESPONSES_MAX: usize = 1 << 16;
 
 /// The number of steps between two checks of the memo table's hit rate. If nearly all lookups miss,
@@ -30,7 +30,8 @@ pub(super) enum Operation {
     ServerEvent(ServerEvent),
     Terminate(SessionId),
     SetNow(i64),
-    /// A request or server event that pauses at a preemption point.
+    /// A request or server event that pauses in the middle of its statement, at the given point, so
+    /// that other sessions can run.
     Preempted(Box<(PauseAt, Operation)>),
 }
 
@@ -82,7 +83,9 @@ type CachedQuery = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoTable {
     states: Vec<ServerState>,
-    /// State ids by fingerprint, clock and `Backtrack::next_object_ids`.
+    /// The id of each known server state. The key is the hash of the state, the server's time, and
+    /// a summary of the identifiers that new tables and indexes would get
+    /// (`Backtrack::next_object_ids`).
     state_ids: FxHashMap<(u128, i64, u64), u32>,
     edges: Vec<Edge>,
     edge_ids: FxHashMap<(u32, Operation), u32>,
@@ -103,17 +106,19 @@ impl MemoTable {
     }
 }
 
-/// A step on the current path.
+/// One of the operations that have led to the current server state, with what is needed to undo it.
+/// If its result came from the memo table, the underlying server may not have executed it yet.
 #[derive(Clone, Copy, Debug)]
 struct PathStep {
     /// The index of the step's memoized transition in `MemoTable::edges`, or `u32::MAX` if the step
     /// was executed at once instead of being looked up.
     edge: u32,
-    /// The state before the step.
+    /// The id of the server state before the step, if it is known.
     state: Option<u32>,
     committed: u64,
     sessions: u8,
-    /// The server's undo mark, valid once the step has been executed.
+    /// The position in the underlying server's undo history just before this step. It is valid only
+    /// once the step has been executed.
     mark: Mark,
 }
 
@@ -121,7 +126,8 @@ struct PathStep {
 pub(super) struct LazyServer {
     pub(super) db: BoxedEngine,
     mode: MemoMode,
-    /// The preemption point at which the next operation pauses.
+    /// Where the next operation is to pause in the middle of its statement, so that other sessions
+    /// can run.
     pub(super) pause: Option<PauseAt>,
     /// The value of the server's `fingerprint_rules` when the memo table was last cleared.
     /// Fingerprints are not comparable across different values, so the table is cleared again if it
@@ -129,7 +135,8 @@ pub(super) struct LazyServer {
     rules: u64,
     pub(super) table: MemoTable,
     path: Vec<PathStep>,
-    /// The number of steps of the path that the server has executed.
+    /// The number of steps at the start of `path` that the underlying server has executed. The
+    /// remaining steps have only been looked up in the memo table.
     executed: usize,
     /// The id of the current state, if it is known.
     state_id: Option<u32>,
@@ -291,7 +298,9 @@ impl LazyServer {
         &mut self.table.states[state as usize]
     }
 
-    /// Clears the memo table if the fingerprint rules have changed or the table is too large.
+    /// Clears the memo table if it is too large, or if the server has changed how it hashes its
+    /// states, which makes the stored hashes incomparable with new ones. That happens when a
+    /// program observes something that is normally hidden, such as a transaction ID.
     pub(super) fn check_rules(&mut self) {
         let rules = self.db.fingerprint_rules();
         if self.rules != rules || self.table.len() > ENTRIES_MAX {
@@ -299,7 +308,8 @@ impl LazyServer {
         }
     }
 
-    /// Clears the memo table, and keeps the current path.
+    /// Clears the memo table, after executing the steps that were only looked up in it. The steps
+    /// that have led to the current state can still be undone.
     pub(super) fn forget_results(&mut self) {
         self.catch_up();
         self.clear();
@@ -355,7 +365,8 @@ impl LazyServer {
         outcome
     }
 
-    /// Appends a step to the path without executing it.
+    /// Appends a step to `path`, the steps that have led to the current state, without executing
+    /// it. `edge` is the index of its memoized transition, or `u32::MAX` if it has none.
     fn push_step(&mut self, edge: u32) {
         self.path.push(PathStep {
             edge,
@@ -366,7 +377,8 @@ impl LazyServer {
         });
     }
 
-    /// Executes the last step of the path and asserts that it matches the memoized edge.
+    /// Executes the latest step on the underlying server, and asserts that its effects match the
+    /// memoized transition with the index `at`.
     fn verify(&mut self, at: u32) {
         let last = self.path.pop().expect("a step was taken");
         self.catch_up();
@@ -452,7 +464,8 @@ impl LazyServer {
         number
     }
 
-    /// Applies a change to the server that is not memoized.
+    /// Calls `change` on the underlying server, bypassing the memo table. The change can be undone
+    /// like any other step.
     pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         self.catch_up();
         if self.is_memoizing() && self.recording {

@@ -156,8 +156,9 @@ impl HistoryState {
         }
     }
 
-    /// Adds the predicate dependencies of a scan: wr edges for the writes that it saw, rw edges for
-    /// those that it missed.
+    /// Adds the dependencies between transaction `at` and the committed transactions whose writes
+    /// change the result of its `scan`. A write that the scan saw gives a write-read edge from the
+    /// writer, and one that it missed gives a read-write edge to the writer.
     fn add_scan_edges(&self, at: usize, scan: &Scan, edges: &mut Vec<Edge>) {
         for (number, chain) in self.chains.iter().enumerate() {
             let commits = scan

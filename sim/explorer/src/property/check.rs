@@ -43,7 +43,8 @@ pub(crate) struct StateProperty {
     pub(crate) kind: PropertyKind,
     pub(crate) sql: String,
     pub(crate) query: StatementId,
-    /// Whether the query was observed to depend on more than committed data.
+    /// Whether the query was observed to depend on more than committed data, for example on locks
+    /// or a sequence.
     pub(crate) reads_uncommitted: bool,
 }
 

@@ -34,7 +34,7 @@ const REPORT_EVERY: u64 = 1_024;
 /// `holds`, and each is expensive.
 const UNDECIDED_MAX: u32 = 4;
 
-/// An edge of the graph.
+/// A step from one state to another in the graph on which liveness is checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Edge {
     pub(crate) to: u32,
@@ -52,7 +52,7 @@ pub(crate) struct Edge {
     pub(crate) progresses: bool,
 }
 
-/// A state of the graph.
+/// A reachable state and its outgoing steps, in the graph on which liveness is checked.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub(crate) edges: Vec<Edge>,
@@ -86,7 +86,8 @@ pub(crate) enum LivenessResult {
     Violated(Guarantee, String, Vec<Choice>, Vec<usize>),
 }
 
-/// Builds the state graph and checks liveness on it.
+/// Builds the graph of all reachable states, and checks the liveness guarantees on it: that the
+/// processes can always finish, and that none of them starves.
 pub(crate) struct LivenessChecker<'a> {
     global: &'a mut GlobalState,
     states: Vec<Node>,

@@ -14,7 +14,8 @@ use crate::state::transaction_log::LoggedTransaction;
 
 const NAME: &str = Guarantee::Serializable.name();
 
-/// The maximum number of order prefixes to try. There are exponentially many.
+/// The maximum number of incomplete sequences of transactions to try in the search for an
+/// equivalent serial order. There are exponentially many.
 const TRIED_MAX: usize = 50_000;
 
 /// Returns the committed rows of all tables, sorted.
@@ -64,7 +65,8 @@ fn is_equivalent(a: &Response, b: &Response) -> bool {
     }
 }
 
-/// The search for a serial order.
+/// The search for an order in which the committed transactions of a concurrent run give the same
+/// responses and final rows when they run one after another.
 pub(crate) struct SerialOrderSearch<'a> {
     pub(crate) logs: &'a [Vec<LoggedTransaction>],
     pub(crate) requests: &'a [Request],
@@ -74,12 +76,15 @@ pub(crate) struct SerialOrderSearch<'a> {
     pub(crate) original_db: &'a mut BoxedEngine,
     pub(crate) db: &'a mut BoxedEngine,
     pub(crate) rows: &'a [(String, Vec<String>)],
-    /// The prefixes already tried, as the progress of each process and the database fingerprint.
+    /// The points that the search has already reached, each as the number of transactions that
+    /// every process has run and the hash of the resulting database state.
     pub(crate) visited: BTreeSet<(Vec<usize>, u128)>,
-    /// The first order that reproduces all responses but not the final rows, with the difference.
+    /// The first serial order (as process indexes) that reproduces all responses of the concurrent
+    /// run but not its final rows, with a description of the difference.
     pub(crate) row_mismatch: Option<(Vec<usize>, String)>,
     pub(crate) order: Vec<usize>,
-    /// The longest order that was tried, with the response that differed.
+    /// The serial order (as process indexes) that got furthest before a response differed from that
+    /// of the concurrent run, with a description of that difference.
     pub(crate) response_mismatch: Option<(Vec<usize>, String)>,
 }
 

@@ -21,12 +21,12 @@ use crate::state::choices::is_work;
 /// The way in which a process is kept from making progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StarvationKind {
-    /// It repeatedly fails with a retryable error.
+    /// The process repeatedly fails with a retryable error.
     Rejected,
     /// The process never takes a step, for example because it always waits for a lock.
     Waits,
-    /// Its `SKIP LOCKED` query returns no rows, because the matching ones are always locked.
-    /// Committing that empty transaction does not count as progress.
+    /// The process's `SKIP LOCKED` query returns no rows, because the matching ones are always
+    /// locked. Committing that empty transaction does not count as progress.
     Skipped,
 }
 
@@ -162,7 +162,9 @@ fn is_idle(state: &Node, process: usize) -> bool {
 }
 
 impl Starvation {
-    /// Returns the shortest fair cycle from `entry` back to it in which the process starves.
+    /// Returns the shortest cycle through the state `entry` in which the victim makes no progress
+    /// while another process commits. The cycle is fair: every process either takes a step in it,
+    /// or is unable to run at some point. The result is empty if there is no such cycle.
     pub(crate) fn shortest_cycle(&self, states: &[Node], entry: u32) -> Vec<Choice> {
         // One bit per condition: each process runs or is disabled, another process commits, and the
         // starving process is rejected.

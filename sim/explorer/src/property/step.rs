@@ -3,7 +3,8 @@
 
 use crate::state::global::{GlobalState, PathAbort, StepChecks};
 
-/// The checks of the built-in guarantees.
+/// The built-in checks that must run during a step instead of after it, such as the check that a
+/// finishing process has released its locks.
 pub(crate) struct BuiltInChecks;
 
 impl StepChecks for BuiltInChecks {

@@ -130,7 +130,8 @@ impl ActiveExploration {
 }
 
 impl GlobalState {
-    /// Makes the server report what a recorder needs, from now on.
+    /// Makes the server track its system views and the rows that each step reads and writes from
+    /// now on, and returns a recorder for a run that starts in the current state.
     pub(crate) fn start_recording(&mut self) -> Recorder {
         self.db.enable_system_views();
         self.config.trace_level = TraceLevel::Rows;

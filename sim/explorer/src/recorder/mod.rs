@@ -50,7 +50,8 @@ pub struct Recorder {
     /// What is known about the violation besides the reads and writes of this run, such as its call
     /// stacks and the statement after which a pause causes it.
     evidence: Evidence,
-    /// See [`Trace::local_steps`].
+    /// The indexes of the steps that start a statement which uses no user table, sequence or lock,
+    /// such as one that only reads a setting. They become [`Trace::local_steps`].
     local_steps: Vec<usize>,
     pub(crate) side_effects: SideEffects,
     /// The explorer's state before each step, if a violation is to be explained.

@@ -25,7 +25,8 @@ use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 /// a violation.
 const MAX_TRIES: usize = 32;
 
-/// The number of steps that one order may take, since a process can poll forever.
+/// The maximum number of steps of a run in which a statement is postponed. A limit is needed
+/// because a process can poll forever.
 const MAX_STEPS: usize = 500;
 
 /// A write of another session that a statement sees when it is postponed until after that session's

@@ -19,7 +19,8 @@ use crate::search::replay::ReplayResult;
 use crate::state::choices::is_work;
 use crate::state::global::PathAbort;
 
-/// The number of steps that one order may take, since a process can poll forever.
+/// The maximum number of steps of a run in which one process is paused. A limit is needed because
+/// another process can poll forever.
 const MAX_STEPS: usize = 500;
 
 /// A run in which a process was paused after one step.

@@ -112,7 +112,8 @@ pub(crate) struct StateAbstraction {
     enabled: Reductions,
     injected_bug: InjectedBug,
     pub(crate) rules: AbstractionRules,
-    /// The digests of the histories, by trie and node.
+    /// The cached hashes of the processes' histories (the sequences of inputs that they have
+    /// received), indexed by the trie that records a program's histories, and then by its node.
     histories: Vec<Vec<Option<HistoryDigest>>>,
 }
 
@@ -142,7 +143,9 @@ impl StateAbstraction {
         abstraction
     }
 
-    /// Brings the rules up to date. Returns whether they have changed.
+    /// Recomputes which details the fingerprint of a state may omit, such as unread columns or
+    /// process names, from what the search has observed so far. Returns whether that has changed,
+    /// in which case the earlier fingerprints are invalid and the search must restart.
     pub(crate) fn update_rules(&mut self, global: &GlobalState) -> bool {
         let usage = global.db.usage_summary();
         let rules = self.rules_for(global, usage);
@@ -180,7 +183,9 @@ impl StateAbstraction {
         }
     }
 
-    /// Prepares to hash the current state.
+    /// Collects the information about the current state that is needed both to sort identical
+    /// processes and to compute the fingerprint, such as which processes have ended and can be
+    /// omitted.
     pub(super) fn view(&mut self, global: &mut GlobalState) -> AbstractView {
         let is_running = global
             .state
@@ -242,7 +247,9 @@ impl StateAbstraction {
         digests.get(node.0 as usize)?.as_ref()
     }
 
-    /// Hashes the state of a process outside the server. `add_identifier` hashes its identifiers.
+    /// Hashes the state of a process outside the server. If process names and generated UUIDs are
+    /// being renamed, `add_identifier` is called to hash each one that occurs in the inputs of the
+    /// process.
     fn process_digest(
         &self,
         global: &GlobalState,

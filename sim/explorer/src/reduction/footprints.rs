@@ -29,7 +29,8 @@ impl FootprintId {
     }
 }
 
-/// Interns footprints and caches their conflict relation.
+/// Assigns ids to footprints (the sets of objects that steps read and write), and caches which
+/// pairs of them conflict.
 #[derive(Debug)]
 pub(crate) struct FootprintInterner {
     list: Vec<Rc<Footprint>>,
@@ -65,7 +66,8 @@ impl FootprintInterner {
         &self.list[id.0 as usize]
     }
 
-    /// Returns whether steps with these footprints are dependent.
+    /// Returns whether the order of two steps with these footprints can matter, because one writes
+    /// an object that the other reads or writes.
     pub(crate) fn conflict(&mut self, a: FootprintId, b: FootprintId) -> bool {
         if a == FootprintId::EVERYTHING || b == FootprintId::EVERYTHING {
             return true;
@@ -125,7 +127,8 @@ impl SleepSets {
         })
     }
 
-    /// Copies the sets that other threads have added.
+    /// Copies the sleep sets that other threads have added to the shared list `all` into this
+    /// thread's own list.
     fn catch_up(&mut self, all: &[Box<[PackedChoice]>]) {
         for set in &all[self.list.len() - 1..] {
             self.push(set);

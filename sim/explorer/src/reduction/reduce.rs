@@ -108,7 +108,8 @@ impl Reductions {
         visited != Reductions::NONE
     }
 
-    /// Returns whether any enabled reduction needs the server's data-flow analysis.
+    /// Returns whether any enabled reduction needs the server's analysis of how statements use
+    /// values, such as which columns are never read.
     pub(crate) fn needs_usage(self) -> bool {
         self != self.without_abstraction()
     }
@@ -125,7 +126,9 @@ impl Reductions {
         }
     }
 
-    /// Returns the server's memoization mode.
+    /// Returns whether and how the server reuses the cached result of a statement that has run
+    /// before. That depends on `repeated_statements`, and on the bug that a test has injected, if
+    /// any.
     pub(crate) fn memo_mode(self, injected_bug: InjectedBug) -> MemoMode {
         match injected_bug {
             _ if !self.repeated_statements => MemoMode::Off,
@@ -134,7 +137,8 @@ impl Reductions {
         }
     }
 
-    /// Returns whether any enabled reduction needs footprints.
+    /// Returns whether any enabled reduction needs to know which objects each step reads and writes
+    /// (its footprint).
     pub(crate) fn needs_footprints(self) -> bool {
         self.sleep_sets || self.invisible_steps
     }
@@ -240,7 +244,8 @@ pub(crate) type PortableSleepEntry = (PackedChoice, Option<Footprint>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restart;
 
-/// The reduction state of one search.
+/// The data with which one search avoids redundant work, such as exploring both orders of
+/// independent steps, or states that differ only in the numbering of identical processes.
 pub(crate) struct Reducer {
     pub(crate) enabled: Reductions,
     injected_bug: InjectedBug,
@@ -704,7 +709,8 @@ impl Reducer {
         self.sets = SleepSets::new(Some(shared));
     }
 
-    /// Converts an entry for [`import`](Self::import) on another thread.
+    /// Converts an entry of a sleep set to a form without thread-local ids, so that another thread
+    /// can [`import`](Self::import) it.
     pub(crate) fn export(&self, entry: SleepEntry) -> PortableSleepEntry {
         let id = Some(entry.footprint).filter(|id| *id != FootprintId::EVERYTHING);
         (entry.choice, id.map(|id| self.footprints.get(id).clone()))

@@ -29,9 +29,10 @@ use crate::state::learned::Fact;
 pub(crate) struct Symmetry {
     /// The processes of each class, in ascending order. Singleton classes are omitted.
     classes: Vec<Vec<usize>>,
-    /// The sort keys of the members of one class.
+    /// A buffer for the keys by which one group of identical processes is sorted.
     keys: Vec<SortKey>,
-    /// The permutation being computed.
+    /// The renumbering of processes and sessions that is being built while the identical processes
+    /// of a state are sorted.
     permutation: Permutation,
     /// All permutations used so far. Each comes with the same renumbering in the form that the
     /// server needs, as new session ids and process names.
@@ -103,7 +104,8 @@ impl CanonicalCache {
 /// session's actual id.
 #[derive(Clone, Debug, Default)]
 struct SingleSessionRenamings {
-    /// Indexed by session, with the process that owned the session at the time.
+    /// The renaming for each session id, with the index of the process for which it was created. An
+    /// entry is replaced if the session now belongs to another process.
     cache: Vec<Option<(u8, Renaming)>>,
 }
 
@@ -248,7 +250,8 @@ impl Symmetry {
         }
     }
 
-    /// Clears the cache before the search restarts under different rules.
+    /// Clears the cached fingerprints. Called before the search restarts, because the details that
+    /// a fingerprint includes may have changed.
     pub(crate) fn restart(&mut self) {
         self.cache = CanonicalCache::default();
     }
@@ -420,7 +423,8 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
 }
 
 impl GlobalState {
-    /// Returns whether no process identity has been observed so far.
+    /// Returns whether identical processes are still interchangeable, because nothing so far has
+    /// observed a value that distinguishes them, such as a process name or a session id.
     pub(crate) fn is_symmetric(&self) -> bool {
         !self.learned.knows(Fact::NameObserved)
             && !self.db.exposes_session_ids()
@@ -582,7 +586,9 @@ impl GlobalState {
         all
     }
 
-    /// Returns the fingerprint under a permutation.
+    /// Returns the fingerprint that the current state would have if its processes and sessions were
+    /// renumbered by `permutation`. `renaming` is the same renumbering in the form that the server
+    /// needs. Returns `None` if the server cannot rename sessions.
     fn permuted_fingerprint(
         &mut self,
         permutation: &Permutation,
@@ -592,7 +598,8 @@ impl GlobalState {
         Some(self.combine_permuted(server, &permutation.process, &permutation.conn))
     }
 
-    /// Returns the outcome hash of a terminal state under a permutation.
+    /// Hashes the server's state and the phase of each process (such as finished or crashed) at the
+    /// end of a run, as if the processes were renumbered by `permutation`.
     fn permuted_outcome(&mut self, permutation: &Permutation) -> u128 {
         let renaming = &self.server_renaming(permutation);
         let server = self.with_abstraction(|db| {

@@ -20,9 +20,9 @@ use super::{SimHost, SimSession};
 /// How a process, or one round of its step function, ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Completion {
-    /// It finished successfully.
+    /// The process finished successfully.
     Done,
-    /// It finished with an error.
+    /// The process finished with this error message.
     Failed(String),
     /// The process interprets source text, such as the expressions of a scenario file, and has
     /// found an error in it. The fields are the message and the byte range in that text.
@@ -30,11 +30,13 @@ pub(crate) enum Completion {
     /// The round has ended, and the step function must be called again with the local state that
     /// has this id.
     Again(u32),
-    /// It panicked.
+    /// The process panicked with this message.
     Panicked(String),
-    /// It spins, or waits for something that is neither a request nor another task of the process.
+    /// The process keeps running without ever blocking, or waits for something that is neither a
+    /// request nor one of its own tasks.
     Stuck(String),
-    /// Its tasks are blocked on each other, for example on a mutex or a pool connection.
+    /// The tasks of the process are blocked on each other, for example on a mutex or a pool
+    /// connection.
     TaskDeadlock,
 }
 
@@ -49,11 +51,12 @@ pub(crate) type Start = dyn Fn(SimHost, Vec<SimSession>, u32) -> Round;
 /// The code that a process runs.
 #[derive(Clone)]
 pub(crate) struct Program {
-    /// Starts a round.
+    /// Calls the process's function once, and returns the future of that call.
     pub(crate) start: Rc<Start>,
-    /// Whether a canceled round is followed by another one.
+    /// Whether the process's function is called again after a call has been canceled.
     pub(crate) repeats: bool,
-    /// Hashes the contents of the local state with the given number.
+    /// Hashes the contents of a local state (the value that a step function passes to its next
+    /// call), given the id of that state.
     pub(crate) hash_local: Rc<HashLocal>,
 }
 
@@ -93,7 +96,7 @@ pub(crate) struct PollResult {
     /// before the round began.
     pub(crate) sessions: u16,
     /// For each of the sessions that the process was started with, the number of the session that
-    /// the next round gets in its place. The two differ after `SimHost::keep`.
+    /// the next call of its step function gets in its place. The two differ after `SimHost::keep`.
     pub(crate) session_slots: Vec<u16>,
     /// The events that the process emitted during this poll.
     pub(crate) emitted: Vec<EmittedEvent>,
@@ -188,7 +191,7 @@ impl RunningProcess {
         }
     }
 
-    /// Starts the first round and polls until the process blocks.
+    /// Calls the process's function for the first time, and polls until the process blocks.
     pub(crate) fn start(&mut self, process: usize, name: &Arc<str>, now_micros: i64) -> PollResult {
         self.run(process, name, now_micros, |this| this.begin())
     }
@@ -249,7 +252,8 @@ impl RunningProcess {
         })
     }
 
-    /// Begins a round with the current local state.
+    /// Calls the process's function with its sessions and its current local state, and makes the
+    /// returned future the main task.
     fn begin(&mut self) {
         let (dialect, slots) =
             mailbox::with_current(|mailbox| (mailbox.dialect, mailbox.session_slots.clone()));

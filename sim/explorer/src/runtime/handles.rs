@@ -27,8 +27,8 @@ use super::rewriting::Link;
 pub struct SimSession {
     pub(super) dialect: Dialect,
     pub(super) local: u16,
-    /// Whether the explorer keeps the session open for the process's next round. Dropping the
-    /// handle then does not close it.
+    /// Whether the explorer keeps the session open for the next call of the process's step
+    /// function. Dropping the handle then does not close it.
     pub(super) harness_owned: bool,
     /// The state for rewriting this session's statements. It is set only while Rowlock tests a
     /// suggested fix, such as adding `FOR UPDATE` to a query.
@@ -301,7 +301,8 @@ impl SimHost {
         mailbox::with_current(|mailbox| mailbox.origins.step = Some(step));
     }
 
-    /// Declares whether the program's current step repeats an earlier one.
+    /// Declares whether the current step of an external program only repeats an earlier one, as
+    /// another iteration of a polling loop does.
     pub fn set_repeating(&self, is_repeating: bool) {
         mailbox::with_current(|mailbox| mailbox.is_repeating = is_repeating);
     }

@@ -18,9 +18,9 @@ use rowlock_model::{BatchResult, DbError, Dialect, Outcome, QueryResult, Value};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestOrigin {
-    /// The recorded step in which the program sent it.
+    /// The number of the recorded step in which the program sent the request.
     pub step: usize,
-    /// The recording's number for its session.
+    /// The number that the recording gives to the session on which the request was sent.
     pub session: usize,
 }
 
@@ -288,7 +288,7 @@ pub(crate) struct Mailbox {
     pub(super) next_request_id: u32,
     pub(super) queues: Vec<SessionQueue>,
     /// For each of the sessions that the process was started with, the index of the session that
-    /// the next round gets in its place. The two differ after `SimHost::keep`.
+    /// the next call of its step function gets in its place. The two differ after `SimHost::keep`.
     pub(super) session_slots: Vec<u16>,
     pub(super) closed: Vec<u16>,
     pub(super) emitted: Vec<EmittedEvent>,
@@ -423,7 +423,7 @@ impl Mailbox {
     }
 
     /// Returns whether no request is outstanding, and the only open sessions are those that are
-    /// passed to the next round.
+    /// passed to the next call of the process's step function.
     pub(super) fn is_quiet(&self) -> bool {
         let is_retained = |at: usize| self.session_slots.contains(&(at as u16));
         let mut queues = self.queues.iter().enumerate();
@@ -451,7 +451,8 @@ pub(super) fn with_current<R>(work: impl FnOnce(&mut Mailbox) -> R) -> R {
     with(work).expect("a simulated session or host is used outside of its process")
 }
 
-/// Converts a response to a schedule outcome. For a script, this is its error or its last result.
+/// Converts a server response to the result that a schedule shows for the step. For a script of
+/// several statements, this is its error or its last result.
 pub(crate) fn response_outcome(response: &Response) -> Outcome {
     match response {
         Response::Exec(result) => Outcome::from_result(result),

@@ -32,7 +32,8 @@ pub(super) struct Link {
 /// A statement of the client that is ready to be sent.
 struct Outgoing {
     sql: Arc<str>,
-    /// The command tag that the client expects, if the server will return another one.
+    /// The command tag that the client expects for its original statement, if the rewritten
+    /// statement returns a different one.
     tag: Option<&'static str>,
 }
 

@@ -71,7 +71,8 @@ pub(crate) enum StopCondition {
 /// A state on the search stack.
 struct Frame {
     state: u32,
-    /// The undo mark from before the state was entered.
+    /// The position in the undo logs from before the state was entered, to which the search returns
+    /// when it backtracks.
     mark: GlobalMark,
     choices: usize,
     next: usize,
@@ -79,7 +80,8 @@ struct Frame {
     committed: u64,
     /// The index in the reducer's `sleep_stack` at which the sleep set of this state starts.
     sleep_start: usize,
-    /// The most recently explored choice, which joins the sleep set next.
+    /// The most recently explored choice of this state. It is added to the sleep set (the choices
+    /// that need not be explored again) before the next choice is tried.
     explored: Option<SleepEntry>,
     /// The choice that is being explored.
     taken: Option<Choice>,
@@ -91,7 +93,7 @@ struct Frame {
 /// The reason why a search was interrupted.
 enum Stop {
     Abort(PathAbort),
-    /// The search must restart.
+    /// An assumption of the search has proved wrong, so it must start again from the initial state.
     Restart,
 }
 
@@ -125,7 +127,7 @@ pub(crate) struct Search<'a> {
     rules_version: u64,
     result: SearchResult,
     states_max: u64,
-    /// The preemption budget of the initial state.
+    /// The number of times per run that a statement may be interrupted midway (preempted).
     preemptions_max: u32,
     /// The link to the other threads, if the search has any.
     member: Option<Member>,
@@ -199,7 +201,8 @@ impl<'a> Search<'a> {
         Ok(self.result)
     }
 
-    /// Prepares the global state for the search, and returns its mark.
+    /// Configures the caching of statement results and the tracking of reads and writes for this
+    /// search. Returns the undo mark with which the current state is restored afterward.
     fn begin(&mut self) -> GlobalMark {
         self.global.set_memo_mode(self.global.config.memo_mode);
         self.global.config.tracks_footprints = self
@@ -311,7 +314,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Visits a state with an empty sleep set.
+    /// Records a visit of the state `key` in which no choice is skipped (its sleep set is empty).
+    /// Returns the id of the state, and whether it must be explored.
     fn arrive(&mut self, key: StateKey) -> Arrival {
         let asleep = self.reducer.as_ref().map(|_| SleepSetId::EMPTY);
         self.visited.arrive(key, asleep, |_| None)
@@ -458,7 +462,9 @@ impl<'a> Search<'a> {
         self.result.violations.push(state);
     }
 
-    /// Enters a new state: checks it and lists its choices, except those in the sleep set.
+    /// Pushes a newly found state onto the stack, after checking its properties and listing its
+    /// choices. The choices in its sleep set, `sleep_stack[asleep..]`, are omitted, because an
+    /// equivalent order has been explored already.
     fn enter(
         &mut self,
         state: u32,

@@ -113,8 +113,9 @@ impl ActiveExploration {
         (result, is_cut_short)
     }
 
-    /// Like [`with_more_runs`](Self::with_more_runs), with a limit on the states of each search
-    /// too.
+    /// Calls `body` while each external program may be started at most `runs` more times, as in
+    /// [`with_more_runs`](Self::with_more_runs), and each search is stopped once it reports more
+    /// than `states` states. Returns the result of `body`, and whether either limit cut it short.
     fn within<R>(
         &mut self,
         (runs, states): (u64, u64),
@@ -336,7 +337,10 @@ impl ActiveExploration {
         }
     }
 
-    /// Adds the notes about delays, and shortens the pause that a counterexample needs.
+    /// Adds notes on how delays (pauses of a program, or replies that overtake others) have
+    /// affected the result, such as the advice to allow fewer of them if the search reached a
+    /// limit. For a counterexample, it first tries to shorten the longest clock advance, and then
+    /// notes the longest pause.
     pub(crate) fn explain_delays(&mut self, found: &mut Exploration) {
         let Some(level) = found.scope.delays else {
             return;

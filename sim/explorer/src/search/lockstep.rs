@@ -19,7 +19,8 @@ const STEPS_MAX: usize = 2_000;
 /// run, the exhaustive search can be expected to find a smaller counterexample.
 const SHORT_SCHEDULE: usize = 60;
 
-/// A choice with its process and its footprint.
+/// A step that was executed: its choice, the index of its process if it has one, and the objects
+/// that it read and wrote.
 type Taken = (Choice, Option<usize>, Footprint);
 
 impl ActiveExploration {

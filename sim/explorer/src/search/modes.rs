@@ -105,7 +105,9 @@ impl ActiveExploration {
         Ok(if same && smaller { other } else { path })
     }
 
-    /// Returns the smallest counterexample within `budget`, and whether the search was complete.
+    /// Searches for the smallest counterexample that uses no more faults and clock advances than
+    /// `budget` allows. Returns it together with whether the search ended without reaching a limit,
+    /// or `None` if no violation was found.
     fn smallest_within(
         &mut self,
         budget: Budget,

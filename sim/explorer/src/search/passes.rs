@@ -12,7 +12,8 @@ use crate::state::global::{Budget, GlobalState};
 use crate::state::learned::Counters;
 
 impl GlobalState {
-    /// Sets the number of preemptions that a run from the current state may use.
+    /// Sets how many times a run from the current state may interrupt a statement midway (preempt
+    /// it).
     pub(crate) fn set_preemptions(&mut self, preemptions: u32) {
         self.set_budget(Budget {
             preemptions,

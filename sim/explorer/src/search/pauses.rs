@@ -30,7 +30,8 @@ pub(super) struct PauseLog {
 }
 
 impl PauseLog {
-    /// Adds a choice that has just been applied.
+    /// Updates the length of each process's current pause, and the longest pause so far, after
+    /// `choice` has been applied.
     pub(super) fn record(&mut self, global: &GlobalState, choice: Choice) {
         self.current.resize(global.state.processes.len(), 0);
         for (process, micros) in self.current.iter_mut().enumerate() {

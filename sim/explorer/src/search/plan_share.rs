@@ -49,7 +49,9 @@ impl PlanShare {
         }
     }
 
-    /// Returns whether the plan at `position` belongs to this share, and if so logs its search.
+    /// Returns whether this machine is responsible for the alternative query plan at `position`
+    /// among all alternatives. If so, logs the plan together with `before`, the machine's totals
+    /// before it searches with that plan.
     pub(super) fn claim(&self, position: usize, plan: &PlanChoice, before: &PlanCoverage) -> bool {
         let is_own = position % self.count == self.index;
         if is_own {
@@ -72,7 +74,8 @@ impl PlanShare {
         log.clone()
     }
 
-    /// Joins the results of all shares of an exploration. There must be at least one.
+    /// Combines the results of the machines among which the alternative query plans were divided
+    /// into one result. `shares` must not be empty.
     pub fn combine(shares: &[(Exploration, PlanLog)]) -> Exploration {
         let mut shares = shares.to_vec();
         let mut passed = Vec::new();
@@ -151,7 +154,8 @@ impl PlanShare {
     }
 }
 
-/// Adds to `total` what one search added to the coverage of its share.
+/// Adds the counts and warnings of the search with one alternative query plan to `total`. They are
+/// the difference between one machine's totals `before` and `after` that search.
 fn add_difference(total: &mut PlanCoverage, before: &PlanCoverage, after: &PlanCoverage) {
     total.explored += after.explored - before.explored;
     total.states += after.states - before.states;

@@ -38,7 +38,8 @@ impl Default for Random {
     }
 }
 
-/// Each purpose has its own random stream, so that faults do not change the interleaving.
+/// The id of the random number stream that chooses the next step. Faults are drawn from a separate
+/// stream, `FAULTS`, so that drawing them does not change the interleaving.
 const SCHEDULING: u64 = 0;
 const FAULTS: u64 = 1;
 

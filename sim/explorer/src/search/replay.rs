@@ -25,13 +25,15 @@ pub struct ReplayResult {
     pub schedule: Schedule,
     /// The violated property and a description of the violation.
     pub violation: Option<(Property, String)>,
+    /// The kind of problem and what it affects, if a built-in check has classified the violation.
     /// See [`Violation::finding`].
     pub finding: Option<Finding>,
     /// The statements that caused the violation; see [`Violation::blame`]. They are derived only if
     /// the replay had a [`Recorder`], and their source locations and signatures are not filled in
     /// yet.
     pub blame: Vec<Blame>,
-    /// See [`Violation::answers`].
+    /// The status of each HTTP response, with the target if it is a redirect, in the order of the
+    /// processes. See [`Violation::answers`].
     pub answers: Vec<String>,
     /// The outcome of the run together with that of the most similar run in which the processes run
     /// one after another. It is present only if the replay was recorded and has a finding.
@@ -264,7 +266,9 @@ impl GlobalState {
         self.program_output(&visited)
     }
 
-    /// Collects the output of each external program from the trie nodes that the processes visited.
+    /// Returns the name of each external program that printed something in a run, with its output.
+    /// `visited` lists the states that the processes passed through, each as a process index and a
+    /// node of its recorded behavior.
     fn program_output(&self, visited: &[(u8, NodeId)]) -> Vec<(String, String)> {
         let outputs = self.config.actors.iter().zip(0..).map(|(actor, process)| {
             let nodes = visited.iter().filter(|(owner, _)| *owner == process);
@@ -274,7 +278,9 @@ impl GlobalState {
         outputs.filter(|(_, text)| !text.is_empty()).collect()
     }
 
-    /// Finds [`Trace::last_recorded_steps`] in the trie nodes that the processes visited.
+    /// Returns the name of each external program, with the number that its last step of the run has
+    /// in its recording, for [`Trace::last_recorded_steps`]. `visited` lists the states that the
+    /// processes passed through, each with the index of its process.
     fn last_recorded_steps(&self, visited: &[(u8, NodeId)]) -> Vec<(String, usize)> {
         let actors = self.config.actors.iter().zip(0..);
         let steps = actors.filter_map(|(actor, process)| {

@@ -19,7 +19,9 @@ use crate::state::graph::PackedChoice;
 /// The maximum number of candidate schedules to run.
 const ATTEMPTS_MAX: u32 = 20_000;
 
-/// The size of a schedule, most significant component first.
+/// The key by which schedules are compared while a counterexample is shrunk: the numbers of faults,
+/// clock advances, switches between processes and steps, and finally the choices themselves to
+/// break ties.
 type Cost = (usize, usize, usize, usize, Vec<PackedChoice>);
 
 impl GlobalState {
@@ -66,7 +68,8 @@ impl GlobalState {
         (faults, advances.count(), switches, path.len(), order)
     }
 
-    /// Removes runs of events, from long runs down to single events.
+    /// Shrinks a counterexample by trying to remove blocks of consecutive events, from long blocks
+    /// down to single events.
     fn remove_events(
         &mut self,
         checks: &mut PropertyChecker,
@@ -126,8 +129,9 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Replaces `best` with the enabled events of `other` if they also fail and are smaller.
-    /// Returns whether it did.
+    /// Runs the schedule `other`, skipping the choices that are not enabled. If that run also
+    /// violates `property` and is smaller than `best`, it replaces `best`. Returns whether it did.
+    /// Each call uses up one of `attempts`, and does nothing if none is left.
     fn try_candidate(
         &mut self,
         checks: &mut PropertyChecker,

@@ -101,7 +101,8 @@ pub(crate) struct DporResult {
     pub(crate) stopped: Option<String>,
 }
 
-/// A DPOR search of all executions from one state.
+/// A search of all executions from one state with dynamic partial-order reduction (DPOR), which
+/// runs one execution per ordering of the conflicting steps and stores no visited states.
 pub(crate) struct DporSearch<'a> {
     global: &'a mut GlobalState,
     checks: &'a mut PropertyChecker,
@@ -123,7 +124,8 @@ enum SearchStatus {
     Stopped(String),
     /// A violation was found, and the caller asked only for the first.
     Violated,
-    /// The rules for footprints have changed, so the search must restart.
+    /// A step has disproved an assumption, for example that no process reads its clock. The reads
+    /// and writes recorded for earlier steps are no longer valid, so the search must restart.
     Restart,
 }
 
@@ -289,7 +291,8 @@ impl<'a> DporSearch<'a> {
         Ok(SearchStatus::Complete)
     }
 
-    /// Applies a choice, explores its subtree, and adds the choice to the sleep set.
+    /// Applies a choice, explores all executions that follow it, and undoes it. The choice is then
+    /// added to `sleep_set`, so that the other branches skip it until a step conflicts with it.
     fn explore_choice(
         &mut self,
         depth: usize,
@@ -387,7 +390,8 @@ impl<'a> DporSearch<'a> {
         self.footprints.intern(&footprint)
     }
 
-    /// Returns the server's deadlines, if the clock may still advance.
+    /// Returns the times that the server knows to matter, such as the end of a lease. The result is
+    /// empty if the run has no clock advance left.
     fn deadlines(&self) -> Vec<i64> {
         let mut deadlines = Vec::new();
         if self.global.state.budget.clock > 0 {

@@ -172,12 +172,14 @@ impl Enumeration<'_> {
 /// database, because it must ignore the physical order of rows.
 #[derive(Debug, Default)]
 pub(crate) struct OutcomeHasher {
-    /// Keyed by fingerprint and rules version.
+    /// The results of `hashes`, keyed by the fingerprint of the state and by
+    /// `GlobalState::rules_version`, which changes whenever earlier fingerprints become invalid.
     cache: FxHashMap<(u128, u64), (u128, u128)>,
 }
 
 impl OutcomeHasher {
-    /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
+    /// Returns two hashes of the current terminal state. The first treats identical processes as
+    /// interchangeable, for [`OutcomeSet::terminal`], and the second distinguishes them, for
     /// [`OutcomeSet::exact`].
     pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
         let state = (global.fingerprint(), global.rules_version());

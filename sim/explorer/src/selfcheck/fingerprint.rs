@@ -16,7 +16,7 @@ use crate::state::global::{GlobalState, PathAbort};
 /// Two paths to states that have the same fingerprint but behave differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FalseMerge {
-    /// The two paths.
+    /// The steps that lead to each of the two states with the same fingerprint, in readable form.
     pub paths: [Vec<String>; 2],
     /// The distinguishing step. It is enabled after only one path, or leads to different states.
     pub step: String,
@@ -56,7 +56,8 @@ pub(crate) struct FingerprintChecker<'a> {
 }
 
 impl FingerprintChecker<'_> {
-    /// Searches the states reachable from the current one and returns the first false merge.
+    /// Searches the states reachable from the current one and returns the first two that have the
+    /// same fingerprint but behave differently.
     pub(crate) fn run(mut self) -> Result<Option<FalseMerge>, PathAbort> {
         loop {
             let rules = self.global.rules_version();

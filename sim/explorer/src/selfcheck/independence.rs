@@ -24,7 +24,7 @@ use crate::state::trie::describe_request;
 pub struct Dependence {
     /// The path to the state in which both steps are enabled.
     pub path: Vec<String>,
-    /// The two steps.
+    /// Descriptions of the two steps whose order matters.
     pub steps: [String; 2],
     /// The evidence: the object that differs, or that one step accesses only after the other.
     pub reason: String,
@@ -142,7 +142,8 @@ impl IndependenceChecker<'_> {
         Ok(None)
     }
 
-    /// Returns the enabled choices that make progress.
+    /// Returns the enabled choices other than faults, clock advances and interruptions of
+    /// statements.
     fn enabled_work(&mut self) -> Vec<Choice> {
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);

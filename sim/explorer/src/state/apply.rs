@@ -91,8 +91,9 @@ impl GlobalState {
         self.config.trace_level != TraceLevel::Off
     }
 
-    /// Applies a choice when more than the successor state is needed: a footprint, contention, a
-    /// trace or monitor observations.
+    /// Applies a choice and passes its events to the monitors. It also records the objects that the
+    /// step reads and writes, if the search needs them or has not yet seen any conflict between
+    /// processes. This is the slow path, for when more than the next state is needed.
     #[inline(never)]
     fn apply_tracked(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let records = self.config.tracks_footprints || !self.findings.has_contention;
@@ -247,7 +248,8 @@ impl GlobalState {
         self.set_budget(budget);
     }
 
-    /// Records the request that the current choice refers to.
+    /// Stores in `effects` which pending request of `process` the current step sends or completes,
+    /// so that monitors and schedules can refer to it.
     pub(super) fn record_request(&mut self, process: usize, request: u32) {
         let found = self.node(process).find(request).map(|(at, _)| at);
         self.effects.request = found.map(|at| (self.state.processes[process].node, at));
@@ -570,7 +572,9 @@ impl GlobalState {
         self.deliver(process, ProcessInput::Response(request, host_response))
     }
 
-    /// Adds the protocol-level information to a response, unless the connection is gone.
+    /// Combines a response with the session details that a wire protocol client also gets, such as
+    /// the transaction status and notifications. These have their default values if the connection
+    /// is no longer open.
     fn client_reply(&mut self, conn: usize, response: Response) -> HostResponse {
         let session = self.server_id(conn);
         let report = match self.db.protocol() {

@@ -18,7 +18,8 @@ use super::object::ExplorerObject;
 use super::trie::{Action, Pending};
 use crate::runtime::{HostResponse, ProcessInput};
 
-/// The number of bits per signal in [`ProcessState::signals`].
+/// The width in bits of each counter in [`ProcessState::signals`], which counts how often one
+/// signal has been sent to a process and not yet consumed.
 const SIGNAL_BITS: u32 = 4;
 
 /// The number of occurrences of one signal that can be pending for a process.

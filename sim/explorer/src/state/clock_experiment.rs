@@ -22,8 +22,9 @@ use super::lookahead::{CodeFragment, Lookahead};
 const SECOND_MS: i64 = 1_000;
 const DAY_MS: i64 = 86_400 * SECOND_MS;
 
-/// The last time that is tried, in milliseconds from now: 866 days, 13:37:23.457. It differs from
-/// the current time in every field of a date.
+/// The latest time at which code is run to see whether its comparisons with the clock change, in
+/// milliseconds from now: 866 days, 13:37:23.457. It differs from the current time in every field
+/// of a date.
 const HORIZON_MS: i64 = (((866 * 24 + 13) * 60 + 37) * 60 + 23) * 1_000 + 457;
 
 /// Once an experiment has found this many deadlines, it ignores changes that only return to an
@@ -34,10 +35,11 @@ const REPEATS_AFTER: usize = 4;
 /// The maximum number of deadlines that an experiment finds for one piece of code (`CodeFragment`).
 const CHANGES_MAX: usize = 16;
 
-/// The number of cached results that are tried before a new experiment.
+/// The maximum number of cached lists of deadlines that are verified per cache lookup. If none
+/// applies to the current state, the deadlines are found again by running the code at later times.
 const TRIES_MAX: usize = 8;
 
-/// The number of entries at which a cache is emptied.
+/// The number of entries above which a cache of deadlines in `ClockExperimentCache` is emptied.
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// A deadline: the first millisecond, counted from now, at which the comparisons of some code have
@@ -67,7 +69,8 @@ struct Changes {
 /// verified before it is used.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Anchor {
-    /// The comparisons at one time that is fixed for the whole search.
+    /// The comparisons that the code makes when it runs `HORIZON_MS` after the start of the search.
+    /// That time does not move as the clock advances toward it.
     fixed: Comparisons,
     /// The outcomes of the comparisons now and at the last time that is tried, `HORIZON_MS` from
     /// now.
@@ -78,7 +81,8 @@ struct Anchor {
 }
 
 impl Changes {
-    /// Returns the changes that are still ahead after `ms` milliseconds.
+    /// Returns the deadlines that are still in the future after `ms` milliseconds have passed, with
+    /// their offsets counted from that time.
     fn after(&self, ms: i64) -> Changes {
         let ahead = self.list.iter().filter(|change| change.after_ms > ms);
         let nearer = ahead.map(|change| Change {
@@ -100,7 +104,8 @@ impl Changes {
     }
 }
 
-/// The results of earlier clock experiments.
+/// The deadlines that earlier *clock experiments* have found. Such an experiment runs some code at
+/// various later times, to find the times at which its comparisons change their results.
 #[derive(Debug, Default)]
 pub(crate) struct ClockExperimentCache {
     /// The results keyed by a hash of everything that they depend on: the server's state, the time,

@@ -15,8 +15,8 @@ use super::stops::Ticks;
 use super::trie::NodeId;
 use crate::program::{ProcessSpec, TimeUse};
 
-/// The processes, the options that affect which choices are enabled, and the work that a step does
-/// for the current search.
+/// The settings of the current search: the processes, the options that determine which choices are
+/// enabled, and which information is recorded at each step.
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) actors: Vec<Actor>,
@@ -89,15 +89,17 @@ pub(crate) struct Config {
     /// The queries of the properties. If one compares a value with the clock, the search must also
     /// try the time at which the result of that comparison changes.
     pub(crate) property_queries: Vec<StatementId>,
-    /// The server's memoization mode during a stateful search.
+    /// Whether and how the server reuses the cached results of statements, during a search that
+    /// stores its visited states.
     pub(crate) memo_mode: MemoMode,
-    /// Whether the hash is updated when processes change. It is not needed unless states are
-    /// counted.
+    /// Whether the hash of the global state is updated when processes change. It is not needed
+    /// unless states are counted.
     pub(crate) is_hashed: bool,
     /// Whether to record the objects that each step reads and writes, for
     /// [`GlobalState::take_footprint`].
     pub(crate) tracks_footprints: bool,
-    /// Whether to record [`StepEffects::response`].
+    /// Whether to keep the server's response to each step in [`StepEffects::response`] even if no
+    /// monitor needs it, as when a schedule is replayed for a report.
     pub(crate) recording: bool,
     /// The level of tracing requested from the server.
     pub(crate) trace_level: TraceLevel,

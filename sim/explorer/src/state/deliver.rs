@@ -32,7 +32,8 @@ fn error_class(input: &ProcessInput) -> Option<ErrorClass> {
 }
 
 impl GlobalState {
-    /// Delivers an event to a process and advances it to its next trie node.
+    /// Delivers an input, such as the response to a statement, to a process, and moves the process
+    /// to the state in which it next waits or ends.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
         let is_error = error_class(&event).is_some();
         let GlobalState {
@@ -104,8 +105,8 @@ impl GlobalState {
         }
     }
 
-    /// Moves a process to `node`: closes sessions, starts sleeps and begins the next round as
-    /// needed.
+    /// Moves a process to the state `node` of its recorded behavior. As needed, this closes
+    /// sessions, starts sleeps, and begins the next call of its step function.
     #[inline(always)]
     pub(crate) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), PathAbort> {
         if self.try_enter_fast(process, node) {
@@ -205,8 +206,9 @@ impl GlobalState {
         Ok(next.filter(|_| is_quiet))
     }
 
-    /// Applies the effects of a process reaching a trie node. Returns the local state for the next
-    /// round, if one begins.
+    /// Moves a process to the state `id` of its recorded behavior, and applies what it did to get
+    /// there, such as closing sessions, starting sleeps or failing. If its step function has asked
+    /// to be called again, returns the id of the local state for that call.
     fn enter_node(&mut self, process: usize, id: NodeId) -> Result<Option<u32>, PathAbort> {
         let trie = self.config.actors[process].trie;
         if self.is_observed() {

@@ -170,7 +170,8 @@ pub(crate) enum PathAbort {
     Violation {
         property: Property,
         detail: String,
-        /// See [`Violation::finding`](rowlock_model::verdict::Violation::finding).
+        /// The kind of problem and what it affects, if a built-in check has classified the
+        /// violation. See [`Violation::finding`](rowlock_model::verdict::Violation::finding).
         finding: Option<Finding>,
     },
     /// A process uses a feature that the simulator does not support.
@@ -296,7 +297,8 @@ pub(crate) struct GlobalState {
     /// The ids of the objects outside the server (`ExplorerObject`) that the last choice accessed.
     pub(crate) touched: Vec<u64>,
     pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
-    /// The trace events of the last step.
+    /// The events that the server has traced in the last step, such as row reads, row writes and
+    /// commits, each with its session.
     pub(crate) traces: Vec<(SessionId, TraceEvent)>,
 }
 
@@ -319,8 +321,8 @@ pub(crate) struct State {
     /// The choices that led to the current state.
     pub(crate) path: Vec<Choice>,
     hash: u128,
-    /// The hash of each process's state, independent of its index. Multiplied by the factor for the
-    /// index, it is a term of the total hash.
+    /// The hash of each process's state, independent of its index. The total `hash` is a sum that
+    /// includes each of these, multiplied by a factor that depends on the index of the process.
     pub(crate) process_hashes: Vec<u128>,
     factors: Vec<u128>,
     /// The hash of each connection. The total `hash` is a sum that includes these.
@@ -543,7 +545,8 @@ impl GlobalState {
         self.tries[self.config.actors[process].trie].node(self.state.processes[process].node)
     }
 
-    /// Returns the estimated memory usage of the tries in bytes. They grow in every search mode.
+    /// Returns the estimated memory usage in bytes of the tries, which record the behavior of the
+    /// processes. They grow in every search mode.
     pub(crate) fn bytes(&self) -> u64 {
         self.tries
             .iter()
@@ -648,8 +651,8 @@ impl GlobalState {
         }
     }
 
-    /// Sets the server's memoization mode. It stays off while tracing, which must see every
-    /// statement.
+    /// Sets whether and how the server reuses the cached results of statements. Caching stays off
+    /// while statements are traced, because the trace must include every one.
     pub(crate) fn set_memo_mode(&mut self, mode: MemoMode) {
         let mode = if self.is_tracing() {
             MemoMode::Off

@@ -15,7 +15,8 @@ pub(crate) struct PackedChoice(u64);
 const KIND_SHIFT: u32 = 60;
 const ACTOR_SHIFT: u32 = 52;
 const LOSS_SHIFT: u32 = 48;
-/// The position of the preemption point, which is 0 for a choice that is not preempted.
+/// The bit offset in a `PackedChoice` of the number of the point at which a statement is
+/// interrupted. That number is 0 for a choice that interrupts no statement.
 const POINT_SHIFT: u32 = 32;
 
 impl PackedChoice {

@@ -98,7 +98,8 @@ pub(crate) struct HistoryState {
     /// For each session, its open transaction and its number of transactions so far.
     sessions: Vec<(Option<usize>, u32)>,
     pub(crate) chains: Vec<VersionChain>,
-    /// The commit numbers of the writing transactions.
+    /// The server's commit number of each committed transaction that wrote something, in commit
+    /// order.
     commit_numbers: Vec<u64>,
     events: u32,
 }
@@ -124,7 +125,8 @@ impl InitialVersions {
     }
 }
 
-/// The context for applying the traces of one step.
+/// The data that is needed while the traced reads and writes of one step are added to a
+/// `HistoryState`.
 struct TraceContext<'a> {
     initial: &'a mut InitialVersions,
     /// The server session id of the first connection.
@@ -137,7 +139,8 @@ struct TraceContext<'a> {
     explains: bool,
 }
 
-/// The history of the current path, with undo support.
+/// The transactions of the run that is being explored, with their reads and writes. Earlier
+/// versions are kept so that the search can backtrack.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The isolation anomalies to check for. If this is empty, the history is recorded only to
@@ -184,12 +187,15 @@ impl History {
         self.hash
     }
 
-    /// Returns whether the hash depends on the order in which equal initial rows were first seen.
+    /// Returns whether the search has seen several initial rows with equal contents in one table.
+    /// Such rows are numbered in the order in which they were first seen, so the hash of the
+    /// history then depends on the order of exploration.
     pub(crate) fn is_order_dependent(&self) -> bool {
         self.initial.0.values().any(|equal| equal.len() > 1)
     }
 
-    /// Applies the traces of a step. Returns whether a transaction ended.
+    /// Adds the reads, writes, commits and rollbacks of one step to the history. `base` is the
+    /// server's session id of the first connection. Returns whether a transaction ended.
     pub(crate) fn add(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
         self.undo_stack.push(Rc::clone(&self.state));
         self.hashes.push(self.hash);
@@ -298,7 +304,8 @@ impl HistoryState {
         }
     }
 
-    /// Applies one trace. Returns whether a transaction ended.
+    /// Adds one traced event of the connection `conn`, such as a read, a write or a commit, to the
+    /// history. Returns whether a transaction ended.
     fn add(&mut self, conn: usize, trace: TraceEvent, context: &mut TraceContext<'_>) -> bool {
         let event = self.events - 1;
         match trace {

@@ -68,7 +68,8 @@ pub(crate) struct Findings {
     pub(crate) has_sleep: bool,
     /// Whether some state has had an enabled clock advance while `Bounds::clock` still allowed one.
     pub(crate) has_clock_advance: bool,
-    /// Whether a process has asked for another round while `Bounds::rounds` limited them.
+    /// Whether a step function has asked to be called again while `Bounds::rounds` limited the
+    /// number of such calls.
     pub(crate) has_further_round: bool,
     /// Whether a comparison with the clock changes its result at more times than the search tries,
     /// as a periodic one does. See `clock_experiment`.

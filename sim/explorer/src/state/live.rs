@@ -110,7 +110,8 @@ impl GlobalState {
         can_start.then_some(start)
     }
 
-    /// Performs the step of [`worker_start`](Self::worker_start).
+    /// Starts a worker, or restarts it with fresh sessions if it has exited or crashed. This
+    /// applies the choice that [`worker_start`](Self::worker_start) returns.
     #[cold]
     pub(super) fn start_worker(&mut self, process: usize) -> Result<(), PathAbort> {
         let old = self.state.processes[process];

@@ -26,14 +26,16 @@ use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Trie, action};
 use crate::runtime::{Completion, HostRequest, HostResponse, PollResult, ProcessInput};
 
-/// The maximum number of upcoming requests that a clock experiment lets the copy of a process make.
+/// The maximum number of requests that a copy of a process may make when it is run at a later time
+/// in order to find deadlines.
 const REQUESTS_MAX: usize = 16;
 
-/// The number of an external program's latest statements that an experiment runs.
+/// The maximum number of an external program's latest statements that are run again at later times
+/// in order to find deadlines.
 const STATEMENTS_MAX: usize = 64;
 
-/// The maximum number of variants of one statement that a clock experiment runs. Variants differ
-/// only in their arguments and in the digits in their text.
+/// The maximum number of variants of one statement that are run at later times in order to find
+/// deadlines. Variants differ only in their arguments and in the digits in their text.
 const VARIANTS_MAX: usize = 4;
 
 /// The code that one clock experiment runs at various later times, in order to find the times at
@@ -58,7 +60,9 @@ pub(super) enum CodeFragment {
     },
 }
 
-/// The parts of the global state besides the server.
+/// Runs the upcoming code of the processes at later times, in order to find deadlines such as the
+/// end of a lease. It borrows the parts of the global state that this needs, except for the server,
+/// which is passed to its methods.
 pub(super) struct Lookahead<'a> {
     pub(super) config: &'a Config,
     pub(super) state: &'a State,

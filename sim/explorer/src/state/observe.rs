@@ -76,7 +76,10 @@ impl GlobalState {
         Ok(())
     }
 
-    /// See [`Observation::is_schema_race`].
+    /// Returns whether the statement of a step has failed as invalid SQL, such as an unknown
+    /// column, and another process's schema change may be the cause. It is false if `no race` is
+    /// not checked, or if an injected fault has interrupted the process. See
+    /// [`Observation::is_schema_race`].
     fn is_schema_race(&self, effects: &StepEffects) -> bool {
         let error = effects
             .response

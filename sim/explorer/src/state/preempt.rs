@@ -105,7 +105,8 @@ impl GlobalState {
         }
     }
 
-    /// Finds the preemption points of `run`. Returns `None` if it does not reach the server.
+    /// Finds the points at which the statement of `run` can be interrupted, by executing it up to
+    /// each point and undoing that. Returns `None` if `run` executes nothing on the server.
     fn candidate(&mut self, run: Run) -> Option<Candidate> {
         let step = self.server_step(run)?;
         let mut prefixes = Vec::new();

@@ -168,7 +168,9 @@ impl GlobalState {
         Some(Choice::Advance(at - now))
     }
 
-    /// Returns whether `choice` is the [`cycle_timeout_choice`](Self::cycle_timeout_choice).
+    /// Returns whether `choice` advances the clock to the next server timeout while sessions are in
+    /// a deadlock that one of them cannot detect. See
+    /// [`cycle_timeout_choice`](Self::cycle_timeout_choice).
     fn ends_cycle(&mut self, choice: Choice) -> bool {
         if self.cycle_timeout_choice(false) != Some(choice) {
             return false;

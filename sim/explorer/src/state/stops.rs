@@ -30,8 +30,8 @@ pub(crate) struct Ticks {
 }
 
 impl GlobalState {
-    /// Appends a clock advance to the end of each sleep and to each of the
-    /// [`clock_stops`](Self::clock_stops).
+    /// Appends a clock advance to the end of each sleep, and to each of the [times around a
+    /// deadline](Self::clock_stops) in the database, such as the end of a lease.
     #[inline(never)]
     pub(crate) fn clock_choices(&mut self, out: &mut Vec<Choice>) {
         let has_ended = |at: usize| self.state.processes[at].phase != Phase::Running;

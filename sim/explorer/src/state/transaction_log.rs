@@ -24,7 +24,8 @@ use rustc_hash::FxHashMap;
 use super::global::{GlobalState, PathAbort};
 use super::hash::{Digests, digest_of, mix};
 
-/// The id of an interned log. Id 0 is the empty log.
+/// The id of an interned log, which is a list of statements or of committed transactions. Id 0 is
+/// the empty log.
 pub(crate) type LogId = u32;
 
 /// One statement of a transaction.
@@ -64,18 +65,21 @@ struct SessionLog {
     /// The start time of that request. It is not hashed, because the server's state includes it.
     start_micros: i64,
     volatile_inputs: VolatileInputs,
-    /// How transactions have ended since the log was started.
+    /// Whether the session has committed or rolled back since this log of its statements was
+    /// started.
     ends: TransactionEnds,
     /// Whether the session still held locks after its last transaction.
     keeps_locks: bool,
 }
 
-/// A summary of how transactions have ended.
+/// Records whether a session has committed or rolled back during the statements in its
+/// `SessionLog`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct TransactionEnds {
     committed: bool,
     rolled_back: bool,
-    /// See [`Transaction::is_inexact`].
+    /// Whether the logged statements are not exactly one transaction: they span several, or include
+    /// a script that a concurrency error stopped halfway. See [`Transaction::is_inexact`].
     is_inexact: bool,
 }
 
@@ -210,7 +214,8 @@ impl TransactionLogs {
         self.cache.clear();
     }
 
-    /// Returns whether the hash depends on the order in which requests or responses were first seen.
+    /// Returns whether two different requests or responses have had the same digest. The hash of
+    /// the logs then depends on the order in which the search first saw them.
     pub(crate) fn is_order_dependent(&self) -> bool {
         self.requests.digests.has_collision || self.responses.digests.has_collision
     }

@@ -193,7 +193,8 @@ impl<K: Eq + Hash + Clone> Edges<K> {
 
 /// The child node that a process moves to when it receives an input.
 enum Edge {
-    /// The event always leads to the same node.
+    /// The input leads to this node, regardless of the time and of which instance of the process
+    /// receives it.
     To(NodeId),
     /// The node depends on the time or identity that the code read while it was polled.
     ByContext(Vec<(Observed, (i64, usize), NodeId)>),
@@ -211,7 +212,9 @@ impl Edge {
     }
 }
 
-/// Returns the parts of the poll context that the code observed, with the others set to 0.
+/// Returns the time and the index of the process from `context`. The time is replaced by 0 if the
+/// code did not read its clock, and so is the index if the code did not read its name or a random
+/// number. The result is thus equal for contexts that the code could not distinguish.
 fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
     (
         if observed.clock {
@@ -246,7 +249,8 @@ pub(crate) struct Trie {
     /// The digest of the history of each node.
     pub(crate) digests: Digests,
     roots: Edges<u32>,
-    /// The number of first-time polls, which equals the number of distinct histories.
+    /// The number of times that the process's code was run on a sequence of inputs that it had not
+    /// received before.
     pub(crate) polls: u64,
     /// The number of polls for rebuilding processes and checking determinism.
     pub(crate) rebuild_polls: u64,
@@ -330,7 +334,8 @@ impl Trie {
         }
     }
 
-    /// Returns the events that have led to a node in its round, the latest first.
+    /// Returns the inputs that have led to `node` since the current call of the process's function
+    /// began, the latest first.
     pub(super) fn events_before(&self, node: NodeId) -> impl Iterator<Item = &ProcessInput> {
         self.ancestors(node)
             .filter_map(|node| match &node.origin.parent {
@@ -339,7 +344,8 @@ impl Trie {
             })
     }
 
-    /// Returns a node and those before it in its round, the latest first.
+    /// Returns `node` and its ancestors, the latest first, back to the root at which the call of
+    /// the process's function began.
     pub(super) fn ancestors(&self, node: NodeId) -> impl Iterator<Item = &Node> {
         std::iter::successors(Some(self.node(node)), |node| match node.origin.parent {
             Parent::Start(_) => None,
@@ -364,7 +370,8 @@ impl Trie {
         Ok((running, self.node(node).poll_result.clone()))
     }
 
-    /// Returns a process that is about to start a round with the local state `local`.
+    /// Returns a process that is about to start a round (one call of its function) with the local
+    /// state `local`.
     pub(super) fn new_round(&self, local: u32) -> RunningProcess {
         RunningProcess::new(&self.program, self.dialect, self.sessions, local)
     }
@@ -387,8 +394,8 @@ impl Trie {
         }
     }
 
-    /// Returns the root node of a round that starts with the local state `local`, creating it if
-    /// needed.
+    /// Returns the root node of a round (one call of the process's function) that starts with the
+    /// local state `local`, creating it if needed.
     pub(crate) fn root(
         &mut self,
         local: u32,
@@ -407,8 +414,8 @@ impl Trie {
         self.add(origin, poll_result, running, db)
     }
 
-    /// Returns the first node of a round that starts with the local state `local`, if that node
-    /// exists already and is the same for every process and time.
+    /// Returns the first node of a round (one call of the process's function) that starts with the
+    /// local state `local`, if that node exists already and is the same for every process and time.
     #[inline]
     pub(crate) fn plain_root(&self, local: u32) -> Option<NodeId> {
         match self.roots.get(&local) {
@@ -708,18 +715,18 @@ impl Node {
         self.pending.iter().enumerate().find(|(_, p)| p.id == id)
     }
 
-    /// Returns whether the code read its clock on the way to this node.
+    /// Returns whether the code read its clock in the step that led to this node.
     pub(crate) fn reads_clock(&self) -> bool {
         self.poll_result.observed.clock
     }
 
-    /// Returns the number of microseconds by which the code advanced the clock on the way to this
-    /// node.
+    /// Returns the number of microseconds by which the code advanced the clock in the step that led
+    /// to this node.
     pub(crate) fn ticks(&self) -> i64 {
         i64::from(self.poll_result.ticks)
     }
 
-    /// Returns what an external program printed on the way to this node.
+    /// Returns what an external program printed in the step that led to this node.
     pub(crate) fn output(&self) -> &str {
         &self.poll_result.output
     }
@@ -730,7 +737,8 @@ impl Node {
         &self.poll_result.answers
     }
 
-    /// Returns why the process failed on the way to this node, whether or not it has ended.
+    /// Returns why the process failed in the step that led to this node, whether or not it has
+    /// ended.
     pub(crate) fn failure(&self) -> Option<&str> {
         match &self.finish {
             Some(Completion::Failed(error)) => Some(error),
@@ -744,7 +752,8 @@ impl Node {
         self.poll_result.is_repeating
     }
 
-    /// Returns whether the code read its name or drew a random number on the way to this node.
+    /// Returns whether the code read its name or drew a random number in the step that led to this
+    /// node.
     pub(crate) fn reads_identity(&self) -> bool {
         self.poll_result.observed.identity
     }

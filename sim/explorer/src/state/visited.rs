@@ -44,7 +44,8 @@ pub(crate) enum Visit {
     Skip,
 }
 
-/// The result of [`Visited::arrive`].
+/// The result of looking up a state that the search has reached, as with [`Visited::arrive`]: the
+/// id of the state, and what remains to be explored in it.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) state: u32,
@@ -137,7 +138,8 @@ impl Visited {
     }
 }
 
-/// Visited states, and what the reductions store with each.
+/// The visited states, each with the choices that its visits have skipped and the number of its
+/// visits that are still in progress.
 #[derive(Debug, Default)]
 pub(crate) struct StateTable {
     ids: VisitedTable,

@@ -59,7 +59,7 @@ pub enum Entry {
     Request {
         /// The worker.
         worker: Worker,
-        /// The number of the call within the worker.
+        /// A number that identifies this `Request` among those of the worker.
         call: u64,
     },
     /// The application has returned a `Response` for a `Request` that a test passed to it directly.
@@ -67,14 +67,14 @@ pub enum Entry {
     Response {
         /// The worker.
         worker: Worker,
-        /// The number of the call within the worker.
+        /// The number of the `Request` that this response answers, among those of the worker.
         call: u64,
         /// The request. Its body is empty unless it `is_text`.
         #[serde(deserialize_with = "request")]
         request: HttpRequest,
         /// Whether the body of the request is text in UTF-8.
         is_text: bool,
-        /// The response, of whose body nothing is known.
+        /// The status and the cookies of the response. Its body is not recorded.
         #[serde(deserialize_with = "reply")]
         reply: Reply,
     },

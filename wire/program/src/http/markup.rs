@@ -2,12 +2,14 @@
 
 use rowlock_model::redact::Secrets;
 
-/// The attributes that name an element, and those that hold the value which has that name.
+/// `NAMING` has the HTML attributes that name a field, and `HOLDING` has those that contain its
+/// value, as in `<input name="csrf" value="...">`.
 const NAMING: [&str; 3] = ["name", "id", "property"];
 const HOLDING: [&str; 2] = ["value", "content"];
 
-/// Adds the value of each attribute that is a secret by its own name, as with `data-csrf-token`, or by
-/// that of its element, as with `<input name="csrf" value="...">`.
+/// Adds the secrets in the attributes of an HTML page to `secrets`. A secret is recognized by the
+/// name of its attribute, as with `data-csrf-token`, or by the name of its field, as with `<input
+/// name="csrf" value="...">`.
 pub(super) fn add_attributes(secrets: &mut Secrets, mut page: &str) {
     while let Some((_, tag)) = page.split_once('<') {
         let (attributes, rest) = attributes(tag);

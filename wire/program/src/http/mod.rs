@@ -110,7 +110,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Forgets the earlier requests, and makes these the unsent ones.
+    /// Resets the client for a new run in which it is to send `requests`, and registers the secrets
+    /// in them for masking.
     pub(crate) fn begin(&mut self, requests: &[Request]) {
         redact::remember(|secrets| {
             for request in requests {
@@ -169,7 +170,8 @@ impl Client {
     }
 
     /// Sends an unsent request with this title, if there is one. `output` is what the server has
-    /// printed. Returns the outcome if the server does not accept the connection.
+    /// printed. If the server does not accept the connection, returns an activity that reports the
+    /// missing response.
     pub(crate) fn send(
         &mut self,
         title: &str,
@@ -204,7 +206,8 @@ impl Client {
         Activity::Responded(response)
     }
 
-    /// Replaces the activities on the client's connections with the responses that they complete.
+    /// Removes from `activities` the traffic on Rowlock's own HTTP connections to the server, and
+    /// inserts an activity for each response that this traffic completes.
     pub(crate) fn intercept(&mut self, activities: &mut Vec<Activity>) {
         for activity in std::mem::take(activities) {
             activities.extend(match activity {

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-/// These lie below the ephemeral ports of Linux and macOS, so the kernel does not hand one to
-/// another socket while the server starts.
+/// The ports from which one is chosen for an HTTP server under test. They lie below the ephemeral
+/// ports of Linux and macOS, so the kernel does not hand one to another socket while the server
+/// starts.
 const PORTS: Range<u16> = 20_000..32_768;
 
-/// Connecting takes this long only if the server's backlog is full.
+/// The timeout for connecting to an HTTP server under test. It is reached only if the server's
+/// backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A TCP port that was free, and that no other Rowlock process chooses until this is dropped.

@@ -54,7 +54,9 @@ pub struct HttpProxy {
     journal: RefCell<Journal>,
     arrivals: Receiver<Exchange>,
     is_closed: Arc<AtomicBool>,
-    /// Holds the [`SCRIPTS`] and the [`JOURNAL`], to which the confined server writes too.
+    /// The temporary directory with the scripts that Node.js preloads ([`SCRIPTS`]) and the file to
+    /// which they report ([`JOURNAL`]). The application's server can write there even though it is
+    /// confined.
     directory: SharedDirectory,
 }
 
@@ -92,7 +94,8 @@ impl std::fmt::Debug for Exchange {
 }
 
 impl Exchange {
-    /// The [obstacle](Self::obstacle) of a request that is not UTF-8.
+    /// The [reason](Self::obstacle) that is given if a request cannot be recorded because it is not
+    /// UTF-8.
     pub const NOT_TEXT: &str =
         "Rowlock cannot race a request that is not text in UTF-8, such as the upload of an image";
 
@@ -268,7 +271,8 @@ fn read_detour(client: &TcpStream) -> io::Result<Option<(Arc<Service>, Worker)>>
     }
 }
 
-/// Appends the next bytes of `stream`, and returns them. There are none at its end.
+/// Reads once from `stream` and appends to `bytes`. Returns the new bytes, which are empty at the
+/// end of the stream.
 fn read_more<'a>(mut stream: &TcpStream, bytes: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
     let start = bytes.len();
     let mut buffer = [0; 64 << 10];

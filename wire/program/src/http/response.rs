@@ -17,7 +17,8 @@ pub(super) const HEADERS_MAX: usize = 256;
 /// The number of characters of a body that a report shows.
 const EXCERPT_CHARS: usize = 200;
 
-/// A longer response is a failure, so that an endless one cannot exhaust the memory.
+/// The maximum size of an HTTP body. A longer response counts as a failure, so that an endless one
+/// cannot exhaust the memory.
 pub(super) const BODY_MAX_BYTES: usize = 16 << 20;
 
 /// Why some bytes are not a response.

@@ -63,7 +63,8 @@ impl Instance {
         self.is_settled = false;
     }
 
-    /// Lets [time pass](Self::pass_time) until as much has passed as on a real clock since the start.
+    /// [Advances](Self::pass_time) the virtual clock of a server until it has caught up with the
+    /// real time that has passed since the server started.
     pub fn catch_up_with_real_time(&mut self) {
         if let Some((clock, supervisor)) = self.clock_and_supervisor() {
             let lag = clock.start.elapsed().saturating_sub(supervisor.elapsed());
@@ -104,7 +105,8 @@ impl Instance {
         }
     }
 
-    /// Ends a request that is going to be sent again, and notes how long it has taken.
+    /// Marks the end of a request that later runs will send again. Its duration is recorded, in
+    /// order to predict which timers could fire during those later requests.
     pub(super) fn end_repeated_request(&mut self) {
         if let Some((clock, supervisor)) = self.clock_and_supervisor()
             && let Some(start) = clock.request_start

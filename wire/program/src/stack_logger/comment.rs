@@ -9,7 +9,8 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_scenarios::source::file_frame;
 
-/// The keys whose values begin with `PATH:LINE`. Rails uses the second.
+/// The keys in a sqlcommenter comment whose values begin with the `PATH:LINE` that sent the
+/// statement. Rails uses `source_location`.
 const KEYS: [&str; 2] = ["file", "source_location"];
 
 /// Returns the place that a comment of `sql` names, if it exists. A relative path starts at

@@ -523,7 +523,8 @@ fn words(name: &str) -> Vec<String> {
 /// words joined. For example, `GiftCardStore` gives `gift`, `card` and `giftcard`, among others.
 /// The name of a table may join the words of its model in that way, as in `shop_giftcard`.
 fn phrases<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
-    /// Bounds the work for a long constant. No model has a name of more words.
+    /// The maximum number of words in a phrase. It limits the work for a very long identifier, and
+    /// is enough for the name of any ORM model.
     const WORDS_MAX: usize = 8;
     let mut phrases = BTreeSet::new();
     for words in lines.flat_map(identifiers).map(words) {

@@ -40,7 +40,8 @@ use self::sqlite::RunningStatements;
 pub use self::sqlite::SqliteStatement;
 use crate::Endpoint;
 
-/// The absolute path, the line, the function, and the line on which that function starts.
+/// A logged stack frame: the absolute path of the source file, the line, the name of the function,
+/// and the line on which that function starts.
 type Frame = (String, u32, Option<String>, u32);
 
 /// A call to a driver that is in progress.
@@ -57,9 +58,10 @@ struct Call {
     stack: Option<Vec<Frame>>,
     /// The ORM that has made the call, if any.
     orm: Option<Orm>,
-    /// See [`rowlock_model::call_stack::StackFrame::library`].
+    /// The file and line from which an installed package has called the ORM or the driver on behalf
+    /// of the application, such as `django_otp/models.py:320`.
     library: Option<String>,
-    /// The view of the current request, if the framework is known.
+    /// The handler of the HTTP request that is being served, if the logger knows the web framework.
     view: Option<View>,
 }
 
@@ -308,7 +310,8 @@ impl StackLogger {
         common_stack(&Vec::from_iter(calls), &names)
     }
 
-    /// See [`Instance::sqlite_statements`](crate::Instance::sqlite_statements).
+    /// Returns the SQLite statements that have ended since the last call, followed by those in
+    /// progress. The latter are omitted if a line of the log could not be read.
     pub(crate) fn sqlite_statements(&mut self) -> Vec<SqliteStatement> {
         let lines = std::iter::from_fn(|| self.sqlite_log.next());
         let mut statements = self.running_statements.read(lines);

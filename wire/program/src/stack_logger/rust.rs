@@ -34,7 +34,7 @@ pub(super) struct Event {
     action: Action,
     /// The ID of the Tokio task that is running, if any.
     task: Option<String>,
-    /// See [`Backtrace::parse`].
+    /// The program's backtrace at this event, as `{:#}` prints a `std::backtrace::Backtrace`.
     backtrace: String,
 }
 
@@ -49,7 +49,8 @@ enum Action {
     Wake { waker: usize },
 }
 
-/// What is known about the callers of a program's requests.
+/// Works out, from the log of a Rust program, which call has sent the last request on each database
+/// connection.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     /// For each port, the caller of the last request that was written, if it is certain.

@@ -62,11 +62,13 @@ pub(super) enum Line {
 #[serde(default)]
 pub(super) struct Arguments {
     positional: Vec<Argument>,
-    /// A name may have its prefix, as in `:id`, or lack it.
+    /// The values of the named parameters. A key may include the parameter's prefix, as in `:id`,
+    /// or omit it.
     named: BTreeMap<String, Argument>,
 }
 
-/// Numbers are logged as text, because JavaScript's JSON has neither 64-bit integers nor infinity.
+/// The logged value of a statement's parameter. Numbers are logged as text, because JavaScript's
+/// JSON has neither 64-bit integers nor infinity.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Argument {

@@ -23,7 +23,8 @@ const MYSQL_REQUEST_BYTES: usize = 36;
 /// `CLIENT_SSL`, in the second byte of MySQL's capability flags.
 const MYSQL_TLS_FLAG: u8 = 0x08;
 
-/// `None` if no key could be generated, in which case TLS is declined.
+/// The TLS configuration that all connections share. It is `None` if no key could be generated, in
+/// which case TLS is declined.
 static CONFIG: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| configure().ok());
 
 fn configure() -> Result<Arc<ServerConfig>, Box<dyn Error>> {
@@ -52,7 +53,8 @@ fn start_session() -> Option<Box<ServerConnection>> {
 enum Phase {
     /// A server of MySQL has yet to send its greeting.
     Greeting,
-    /// The client has not chosen yet. These bytes may be the beginning of a request.
+    /// It is not known yet whether the client wants TLS. The value has the bytes received so far,
+    /// which may be the beginning of an `SSLRequest`.
     Negotiating(Vec<u8>),
     Plain,
     Encrypted(Box<ServerConnection>),

@@ -36,7 +36,9 @@ impl Excuse {
         }
     }
 
-    /// Notes the reply to a request, with the class of its error.
+    /// Updates the worker's recent faults with the reply to a request that was sent at `sent_at`. A
+    /// lost connection is a fault, and so is a cancellation or a contention error after a long
+    /// wait. A success clears the faults that preceded the request by at least `SHUTDOWN_PERIOD`.
     pub(super) fn note_reply(&mut self, sent_at: i64, error: Option<ErrorClass>, now: i64) {
         match error {
             None => {

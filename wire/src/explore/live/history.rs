@@ -80,8 +80,8 @@ struct History {
     run: Option<Run>,
 }
 
-/// All runs of one program in a series, which is a group of episodes that follow one start of the
-/// workers in the live mode.
+/// All runs of one program in a series of the live mode. A series starts the workers from the
+/// initial state, and then repeatedly gives them a few jobs with at most one fault.
 pub(super) struct Histories {
     pub(super) client: Client,
     greeting: Greeting,

@@ -31,8 +31,9 @@ pub use self::setup::{run_setup, start_micros};
 use super::{Client, Transcript};
 use crate::Greeting;
 
-/// The values from which the random seeds of programs are derived in one series, which is a group
-/// of episodes that follow one start of the workers.
+/// The values from which the random seeds of programs are derived in one series of the live mode. A
+/// series starts the workers from the initial state, and then repeatedly gives them a few jobs with
+/// at most one fault.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesSeed {
     /// The seed of the check.

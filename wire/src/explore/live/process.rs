@@ -53,7 +53,7 @@ struct Ending {
     /// Whether the program had just lost a connection or timed out. Its exit is then treated like a
     /// crash, and not as a bug.
     is_excused: bool,
-    /// The end of its output.
+    /// The last part of the program's output.
     output: String,
 }
 
@@ -71,7 +71,7 @@ impl Ending {
 /// has no request outstanding and no timer, and only waits for more standard input.
 #[derive(Debug)]
 struct Stalled {
-    /// The end of its output.
+    /// The last part of the producer's output.
     output: String,
 }
 

@@ -21,7 +21,8 @@ use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use crate::explore::run::Behavior;
 use crate::explore::tokens::Tokens;
 
-/// The state in which a session differs from a new one, as far as its replies show.
+/// The state of a database session, as far as its replies show: its settings, its transaction
+/// status, and whether it has objects such as locks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Condition {
     /// The requests that have changed the session's settings, in order, with their UUIDs and
@@ -160,19 +161,22 @@ impl Alignment {
         }
     }
 
-    /// Returns whether a recorded input is the reply to a request that the late run has omitted.
+    /// Returns whether a recorded input is the reply to a request, such as a ping, that the late
+    /// run (the repetition with long pauses) has not sent.
     pub(super) fn omits(&self, input: &Input) -> bool {
         matches!(input, Input::Reply(session, _) if self.omitted.contains(session))
     }
 
-    /// Returns whether the late run has done something that no recorded step so far matches, such
-    /// as sending a request or closing a session that held a lock.
+    /// Returns whether the late run (the repetition with long pauses) has done something that no
+    /// recorded step so far matches, such as sending a request or closing a session that held a
+    /// lock.
     pub(super) fn is_ahead(&self) -> bool {
         self.late.lost > self.recorded.lost || !effects(&self.unpaired, false).is_empty()
     }
 
-    /// Returns whether the pool of the late run has replaced a connection: at some point, the run
-    /// has closed or opened more sessions than the recorded history.
+    /// Returns whether the connection pool of the late run (the repetition with long pauses) has
+    /// replaced a connection: at some point, the run has closed or opened more sessions than the
+    /// recorded history.
     pub(super) fn has_replaced(&self) -> bool {
         self.has_replaced
             || self.late.closed > self.recorded.closed
@@ -180,8 +184,9 @@ impl Alignment {
     }
 
     /// Begins matching the recorded step with this `input` and reaction. Returns the input to give
-    /// the late run, with the session number translated. Returns `None` if the run needs no input,
-    /// for example because it has not sent the request that the input answers.
+    /// the late run (the repetition with long pauses), with the session number translated. Returns
+    /// `None` if the run needs no input, for example because it has not sent the request that the
+    /// input answers.
     pub(super) fn begin_step(&mut self, input: &Input, recorded: &Behavior) -> Option<Input> {
         self.has_replaced = self.has_replaced();
         let own = match input {
@@ -207,7 +212,8 @@ impl Alignment {
         own
     }
 
-    /// Adds a reaction of the late run to its [unpaired actions](Self::unpaired).
+    /// Adds what the late run (the repetition with long pauses) has just done to the [actions that
+    /// have yet to be matched](Self::unpaired) with recorded steps.
     pub(super) fn add(&mut self, behavior: Behavior) {
         self.late.note_behavior(&behavior);
         let unpaired = &mut self.unpaired;
@@ -218,17 +224,18 @@ impl Alignment {
         unpaired.exit = behavior.exit.or(unpaired.exit.take());
     }
 
-    /// Returns whether the session `late` of the late run has sent the previous request of the
-    /// session `recorded`, or both sessions are new.
+    /// Returns whether the session `late` of the late run (the repetition with long pauses) has
+    /// sent the previous request of the session `recorded`, or both sessions are new.
     fn are_same(&self, recorded: usize, late: usize) -> bool {
         let old = &self.recorded.conditions[&recorded];
         let new = &self.late.conditions[&late];
         self.partners.get(&recorded) == Some(&late) || (!old.has_replied && !new.has_replied)
     }
 
-    /// Returns whether a request on the session `late` of the late run is equivalent to one on the
-    /// session `recorded`. They must have the same settings, and either correspond to each other
-    /// already, or both have no transaction, lock or other object.
+    /// Returns whether a request on the session `late` of the late run (the repetition with long
+    /// pauses) is equivalent to one on the session `recorded`. They must have the same settings,
+    /// and either correspond to each other already, or both have no transaction, lock or other
+    /// object.
     fn are_equivalent(&self, recorded: usize, late: usize) -> bool {
         let old = &self.recorded.conditions[&recorded];
         let new = &self.late.conditions[&late];
@@ -237,7 +244,7 @@ impl Alignment {
     }
 
     /// For each request of a recorded step, returns the index of the matching request of the late
-    /// run in `unpaired.requests`, or `None` if there is none.
+    /// run (the repetition with long pauses) in `unpaired.requests`, or `None` if there is none.
     fn counterparts(&self, recorded: &Behavior) -> Vec<Option<usize>> {
         let effect = |request| {
             let effect = effect_of(request, recorded.dialect, self.compares_values);
@@ -258,9 +265,10 @@ impl Alignment {
         found
     }
 
-    /// Returns a request that the late run has sent only to maintain a connection, such as a ping
-    /// or a `SET`, and that the `recorded` step lacks. It comes with the number and the state of
-    /// its session. Returns `None` unless the run has replaced a connection.
+    /// Returns a request that the late run (the repetition with long pauses) has sent only to
+    /// maintain a connection, such as a ping or a `SET`, and that the `recorded` step lacks. It
+    /// comes with the number and the state of its session. Returns `None` unless the run has
+    /// replaced a connection.
     pub(super) fn extra_upkeep(
         &self,
         recorded: &Behavior,
@@ -306,9 +314,9 @@ impl Alignment {
         !effects(&work, false).is_empty()
     }
 
-    /// Finishes matching a recorded step. Returns the actions of the late run that correspond to
-    /// it, with the requests in the recorded order, or `None` if the run has behaved differently
-    /// from the recording.
+    /// Finishes matching a recorded step. Returns the actions of the late run (the repetition with
+    /// long pauses) that correspond to it, with the requests in the recorded order, or `None` if
+    /// the run has behaved differently from the recording.
     pub(super) fn end_step(&mut self, input: &Input, recorded: &Behavior) -> Option<Behavior> {
         if self.has_wrong_reply {
             return None;

@@ -14,9 +14,9 @@ use super::{Input, NodeId, Recording, Step};
 use crate::explore::Stop;
 use crate::explore::run::{Behavior, Run, Waking};
 
-/// The limit on connection upkeep within one step of a late run: on requests such as pings, and on
-/// timers that cause nothing else. Beyond it, the run counts as differing from the recording.
-/// Without a limit, a program could ping in an endless loop.
+/// The maximum number of requests or timers that only maintain connections, such as pings, in one
+/// step of a run that repeats a recorded history with long pauses. Beyond it, the run counts as
+/// differing from the recording. Without a limit, a program could ping in an endless loop.
 const UPKEEP_MAX: usize = 200;
 
 /// How a late run, which repeats a recorded history with long pauses, has reacted to the input of

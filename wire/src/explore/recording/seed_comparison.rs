@@ -20,17 +20,19 @@ use crate::explore::run::{Behavior, Run, Waking};
 use crate::explore::tokens::{Token, Tokens};
 use crate::explore::{ProgramLimits, Stop, http};
 
-/// The numbers of the random seeds that the second run of a pair cycles through, when the pair
-/// records a history for all instances.
+/// The numbers of the random seeds for checking that a program behaves the same with any seed. Each
+/// history is recorded with two runs. If it is to apply to all instances, the first run has seed 1,
+/// and the second cycles through these.
 const COMPANIONS: Range<u64> = 64..100;
 
-/// The numbers of the seeds that only a [`SeedComparison`] tries.
+/// The numbers of the random seeds that are reserved for repeating a recorded history, to see
+/// whether the seed changes the program's choices. See [`SeedComparison`].
 const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
 
 /// The largest number of recorded histories that are repeated with other seeds to look for a random
 /// choice.
 const HISTORIES_MAX: usize = 3;
-/// The number of other seeds with which each of those histories is repeated.
+/// The number of other seeds with which a recorded history is repeated to look for a random choice.
 const SCOUTS: usize = 2;
 
 /// The length from which a word can be a random token, such as a session key.
@@ -221,7 +223,7 @@ impl Recording {
         }
     }
 
-    /// Returns whether the program has depended on its seed.
+    /// Returns whether any recorded behavior of the program applies only to one random seed.
     pub(in crate::explore) fn depends_on_seed(&self) -> bool {
         self.has_sharing(Sharing::depends_on_seed)
     }
@@ -246,7 +248,8 @@ impl Recording {
         })
     }
 
-    /// Returns a few histories that depend on the seed and together have the most kinds of steps.
+    /// Chooses up to `HISTORIES_MAX` recorded histories to repeat with other random seeds. Each
+    /// depends on the seed, and adds as many kinds of steps as possible that the earlier ones lack.
     fn representative_paths(&self) -> Vec<Vec<NodeId>> {
         if !self.depends_on_seed() {
             return Vec::new();

@@ -16,10 +16,12 @@ use crate::explore::run::Behavior;
 use crate::explore::tokens::Tokens;
 use crate::explore::{ProgramLimits, sql_of};
 
-/// The stack of each request of a step, with its session.
+/// The call stack of each database request in a step, with the number of the session that sent it.
 type StepStacks = Vec<(usize, CallStack)>;
 
-/// Returns whether two behaviors send the same statements, with any values of the same length.
+/// Returns whether two behaviors send the same statements on the same sessions, apart from values
+/// that do not change the length of a request. Both must send at least one request, close the same
+/// sessions and have the same exit.
 fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
     let shape = |behavior: &Behavior| {
         let requests = behavior.requests.iter().map(|(session, request)| {

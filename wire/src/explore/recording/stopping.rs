@@ -104,7 +104,8 @@ impl<'a> Sequel<'a> {
         }
     }
 
-    /// Returns a recorded reply to a request, or else the one that it gets on the initial rows.
+    /// Returns a recorded reply that fits `request`. If there is none, asks the simulated server,
+    /// which has the initial rows. Returns `None` if that fails too.
     fn reply(&mut self, session: usize, request: &ClientRequest) -> Option<ClientReply> {
         let condition = self.conditions.entry(session).or_default();
         let recorded = self.recording.reply_to(request, self.path).cloned();
@@ -117,7 +118,8 @@ impl<'a> Sequel<'a> {
         Some(reply)
     }
 
-    /// Follows the run until it has sent statements and would sleep again.
+    /// Answers the worker's requests and fires its timers until it has sent statements and would
+    /// sleep again. Returns what it has done in that time.
     fn next_round(&mut self) -> Round {
         let mut round = Round::default();
         for _ in 0..INPUTS_MAX {
@@ -378,7 +380,8 @@ impl Recording {
             && behaviors().all(|behavior| behavior.events.is_empty() && behavior.calls.is_empty())
     }
 
-    /// Returns the [kinds](kind_of) of the requests in the steps of these nodes, and a hash of each call.
+    /// Returns a hash for each database request and HTTP call in the steps of `nodes`. Requests
+    /// that differ only in their values have the [same hash](kind_of).
     fn kinds_sent(&self, nodes: impl Iterator<Item = NodeId>) -> HashSet<u64> {
         let steps = nodes.filter_map(|id| self.nodes[id].step.as_ref());
         let dialect = self.greeting.dialect;

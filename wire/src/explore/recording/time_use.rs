@@ -95,7 +95,8 @@ enum Departure {
     Lost,
 }
 
-/// A history to repeat with pauses.
+/// A recorded history to repeat with pauses before its inputs, in order to test whether the program
+/// notices them, with the options of that test.
 #[derive(Clone, Copy)]
 struct Trial<'a> {
     path: &'a [NodeId],

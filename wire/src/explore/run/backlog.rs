@@ -28,7 +28,8 @@ pub(super) struct Backlog {
     time: i64,
     /// The hash of the outstanding statement of each session.
     outstanding: BTreeMap<usize, u64>,
-    /// The hash of each distinct pair of a statement and its reply at that time.
+    /// The hash of each distinct pair of a statement and its reply that has occurred since the
+    /// simulated clock last moved.
     known: BTreeSet<u64>,
     /// How often each pair of a statement and its reply has occurred since the last time that a new
     /// pair appeared.
@@ -38,7 +39,9 @@ pub(super) struct Backlog {
     answered: BTreeSet<u64>,
     /// The sessions that are in a transaction.
     transactions: BTreeSet<usize>,
-    /// Whether the run has been catching up on a poll that finds no rows, and has not slept since.
+    /// Whether the program is making up for polls that it has missed. This is set once a statement
+    /// has had the same reply without rows `REPETITIONS` times at one simulated instant, and is
+    /// cleared when the program sleeps.
     is_behind: bool,
 }
 
@@ -73,7 +76,8 @@ impl Backlog {
         self.is_behind |= *count >= REPETITIONS && !results(&reply.response).iter().any(has_rows);
     }
 
-    /// Records that the run has no request outstanding.
+    /// Records that the program has no database request outstanding, so it no longer counts as
+    /// making up for missed polls.
     pub(super) fn note_sleep(&mut self) {
         self.is_behind = false;
     }
@@ -100,8 +104,9 @@ impl Backlog {
         self.time > start && self.counts.values().any(|count| *count >= needed)
     }
 
-    /// Records that the worker has received the idle signal, and restarts the count of repetitions.
-    /// Otherwise a worker that waits for a second signal would get it immediately.
+    /// Records that the worker has received the idle signal, which asks it to shut down, and
+    /// restarts the count of its repeated statements. Otherwise a worker that waits for a second
+    /// signal would get it immediately.
     pub(super) fn note_signal(&mut self) {
         self.counts.clear();
     }

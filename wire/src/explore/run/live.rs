@@ -8,12 +8,14 @@ use crate::explore::{ProgramLimits, Stop};
 const EXPIRIES_MAX: usize = 100;
 
 impl Run {
-    /// Writes the number of a job to the standard input of a producer.
+    /// Asks a producer, the program that adds jobs to the queue, to add a job. It does so by
+    /// writing the job's number to the producer's standard input.
     pub(in crate::explore) fn request_job(&mut self, job: u32) -> Result<(), Stop> {
         Ok(self.instance.write_line(&job.to_string())?)
     }
 
-    /// Returns whether a producer has yet to read the number of a job.
+    /// Returns whether a producer, the program that adds jobs to the queue, has yet to read a job
+    /// number that was written to its standard input.
     pub(in crate::explore) fn has_unread_job(&self) -> bool {
         self.instance.has_unread_line()
     }

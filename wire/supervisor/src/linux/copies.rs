@@ -42,7 +42,8 @@ pub(super) struct Copies {
     processes: Mutex<BTreeSet<Pid>>,
 }
 
-/// The result of [`Copies::resolve`].
+/// A path that [`Copies::resolve`] has resolved, taking the program's private copies of files into
+/// account.
 pub(super) struct Resolved {
     /// The path as the program sees it, without `..` and symbolic links, or the error that occurred
     /// at one of its directories.
@@ -157,12 +158,14 @@ impl Copies {
         Resolved { path, is_diverted }
     }
 
-    /// Copies the real file at `path`, if there is one, into the store. All later uses of that path
-    /// then go to the store. `path` must be free of `..` and symbolic links. A directory is copied
-    /// without its entries, so its [listing](Self::list) must be empty.
+    /// Copies the real file at `path`, if there is one, into the directory of the private copies.
+    /// All later uses of that path then go to that directory. `path` must be free of `..` and
+    /// symbolic links. A directory is copied without its entries, so its [listing](Self::list) must
+    /// be empty.
     ///
     /// # Errors
-    /// Fails for a pipe, a socket or a device, or if the file cannot be copied. The path then stays real.
+    /// Fails for a pipe, a socket or a device, or if the file cannot be copied. The path then stays
+    /// real.
     pub(super) fn make_private(&self, path: &Path) -> io::Result<()> {
         // The supervisor of another program in the view may be about to copy the same file.
         let mut private = lock(&self.private);
@@ -183,11 +186,12 @@ impl Copies {
         Ok(())
     }
 
-    /// Opens the directory inside the store that corresponds to the program's `path`, after
+    /// Opens the directory among the private copies that corresponds to the program's `path`, after
     /// creating it and its parents if necessary.
     ///
     /// # Errors
-    /// Fails at a symbolic link, which a program in another view can have put into the store.
+    /// Fails at a symbolic link, which a program with another view of the file system can have put
+    /// among the copies.
     fn create_directory(&self, path: &Path) -> io::Result<File> {
         if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
             let parent = self.create_directory(parent)?;
@@ -231,7 +235,7 @@ impl Copies {
         lock(&self.processes).insert(process);
     }
 
-    /// Returns whether a process in the view has the real file at `path` open.
+    /// Returns whether a process that uses these private copies has the real file at `path` open.
     pub(super) fn is_open(&self, path: &Path) -> bool {
         lock(&self.processes).iter().any(|process| {
             let descriptors = numbered_entries(&format!("/proc/{process}/fd"));

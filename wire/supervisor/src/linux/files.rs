@@ -40,7 +40,8 @@ pub(super) const LOCK_COMMANDS: [i32; 4] = [
 /// The filter lets all others through.
 pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
 
-/// The maximum number of paths in [`FileLog::written`].
+/// The maximum number of paths that are recorded in [`FileLog::written`], the list of the files
+/// that a program has opened for writing.
 const WRITTEN_MAX: usize = 256;
 
 /// Calls from Linux 6.13 that `libc` does not name.
@@ -153,7 +154,8 @@ pub(super) fn changed_path(call: &Call) -> Option<PathBuf> {
 /// What a program has done with the files of its view.
 #[derive(Debug, Default)]
 pub(super) struct FileLog {
-    /// See [`Supervisor::written_files`](super::Supervisor::written_files).
+    /// The distinct regular files that the program has opened for writing, or has tried to. Only
+    /// the first `WRITTEN_MAX` are recorded.
     pub(super) written: Vec<PathBuf>,
     /// The device and the inode of each named pipe that the program has created.
     own_pipes: BTreeSet<(u64, u64)>,
@@ -226,7 +228,7 @@ impl Operand {
 /// A call that changes a file.
 struct Change {
     operation: Operation,
-    /// The flags, if it opens the file.
+    /// The flags, such as `O_APPEND`, if the system call opens the file.
     flags: Option<i32>,
     /// The resolved path of the file, or its absolute path if its directory does not exist.
     path: PathBuf,
@@ -356,7 +358,9 @@ fn move_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 impl State {
-    /// Answers one of the calls in [`CHANGES`].
+    /// Handles a system call that may change a file (one of [`CHANGES`]), before the kernel
+    /// executes it. Fails with `EACCES` if the kernel would let the change escape the sandbox.
+    /// Otherwise saves the file's current state for a later rollback, and lets the call proceed.
     pub(super) fn begin_change(&mut self, call: &Call) -> nix::Result<Answer> {
         let Some(view) = self.config.view.clone() else {
             return Ok(Answer::Proceed);
@@ -418,7 +422,8 @@ impl State {
         }
     }
 
-    /// Notes the outcome of a change, and returns the result for the program.
+    /// Records the outcome of a system call that was meant to change a file. `result` is what the
+    /// kernel has returned. Returns the result that the program is to see.
     pub(super) fn end_change(&mut self, call: &Call, mut result: i64) -> i64 {
         let Some(view) = self.config.view.clone() else {
             return result;
@@ -469,8 +474,9 @@ impl State {
         }
     }
 
-    /// Records a denial if a change has failed only because of the view. Returns the result for the
-    /// program.
+    /// Records a denied attempt if a change to `path` has failed only because of the sandbox, that
+    /// is, although the real file is writable. `result` is what the kernel has returned. Returns
+    /// the result that the program is to see.
     pub(super) fn explain_failure(&mut self, path: &Path, result: i64) -> i64 {
         let Some(view) = self.config.view.as_ref().filter(|_| result < 0) else {
             return result;
@@ -499,7 +505,7 @@ impl State {
         Answer::Proceed
     }
 
-    /// See [`Supervisor::holds_file_lock`](super::Supervisor::holds_file_lock).
+    /// Returns whether a process of the program currently holds an exclusive lock on a file.
     pub(super) fn holds_file_lock(&self) -> bool {
         // See proc_pid_fdinfo(5).
         let is_exclusive = |line: &str| line.starts_with("lock:") && line.contains(" WRITE ");

@@ -73,7 +73,8 @@ impl State {
         Err(Errno::EPERM)
     }
 
-    /// Answers one of the calls in [`IPC`].
+    /// Handles a system call on a message queue, a semaphore or shared memory (one of [`IPC`]).
+    /// Denies it with `EACCES` if the program is sandboxed but has no IPC namespace of its own.
     pub(super) fn check_ipc(&mut self) -> nix::Result<Answer> {
         // A view with an overlay also has an IPC namespace of its own.
         let view = self.config.view.as_ref();

@@ -14,7 +14,8 @@ use nix::fcntl::OFlag;
 
 use super::view::{Tree, descriptor_path};
 
-/// What was at a path at the checkpoint.
+/// What was at a path when `View::checkpoint` was called, and so what a rollback must restore
+/// there.
 #[derive(Debug)]
 enum Original {
     Absent,
@@ -44,7 +45,8 @@ pub(super) enum Modification {
     Other,
 }
 
-/// The files of a view that have been changed since a checkpoint.
+/// The original state of each file that has been changed since `View::checkpoint`, from which those
+/// changes can be undone.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     originals: BTreeMap<PathBuf, Original>,
@@ -94,7 +96,8 @@ impl Original {
         }
     }
 
-    /// Removes what is at `path` now, unless it can be turned into the original in place.
+    /// Prepares for restoring this saved file or directory at `path`. Removes what is there now,
+    /// unless that can be restored in place.
     fn make_room(&self, tree: &Tree, path: &Path) -> io::Result<()> {
         let Some(current) = tree.metadata(path, false) else {
             return Ok(());

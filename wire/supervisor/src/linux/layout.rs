@@ -38,7 +38,8 @@ pub(super) struct Layout {
     pub(super) roots: Vec<Root>,
 }
 
-/// A directory that gets an overlay.
+/// A directory on which an overlay file system is mounted, so that a program's changes below it go
+/// to private copies.
 #[derive(Debug)]
 pub(super) struct Root {
     pub(super) directory: Directory,
@@ -48,7 +49,8 @@ pub(super) struct Root {
     pub(super) foreign: Vec<Directory>,
 }
 
-/// The attributes for the copy of a directory.
+/// The path, mode and owner of a real directory, with which its counterpart in an overlay's upper
+/// layer is created.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,

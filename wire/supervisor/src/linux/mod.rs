@@ -159,7 +159,8 @@ impl Supervisor {
         })
     }
 
-    /// Returns the real ID of the first process.
+    /// Returns the operating system's ID of the program's first process, as opposed to the virtual
+    /// ID that the program may see.
     pub fn id(&self) -> i32 {
         self.leader.as_raw()
     }
@@ -225,7 +226,7 @@ impl Supervisor {
         is_waiting
     }
 
-    /// Returns the exit status of the first process, or `None` while it runs.
+    /// Returns the exit status of the program's first process, or `None` while it runs.
     pub fn exit_status(&self) -> Option<ExitStatus> {
         lock(&self.state).exit_status
     }
@@ -269,8 +270,9 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
-    /// Resumes a thread that the scheduler for SQLite has [stopped](crate::sqlite::Stop), as before
-    /// a transaction. `thread` is the number from that stop. The program must be idle.
+    /// Resumes a thread that the scheduler for SQLite has [stopped](crate::sqlite::Stop), for
+    /// example before a transaction. `thread` is the thread's position in order of creation, as in
+    /// `Stop::thread`. The program must be idle.
     pub fn proceed(&self, thread: usize) {
         lock(&self.state).proceed(thread);
     }
@@ -303,7 +305,8 @@ impl Supervisor {
         lock(&self.state).usage.clone()
     }
 
-    /// Returns the first files that the program has opened for writing in its view, or tried to.
+    /// Returns the files that the program has opened for writing in its private view of the file
+    /// system, or has tried to. Only the first 256 are recorded.
     pub fn written_files(&self) -> Vec<PathBuf> {
         lock(&self.state).files.written.clone()
     }

@@ -18,7 +18,8 @@ use super::layout::{Directory, Layout, Root};
 use super::view::descriptor_path;
 use crate::{ViewConfig, sys};
 
-/// The user namespace of all views, in which this process may create mounts.
+/// A Linux user namespace in which this process may create mounts. The private file system views of
+/// all programs share it.
 #[derive(Debug)]
 struct UserNamespace {
     descriptor: OwnedFd,
@@ -28,7 +29,8 @@ struct UserNamespace {
 }
 
 impl UserNamespace {
-    /// Returns the namespace, unless the system forbids it or an overlay in it.
+    /// Returns the shared user namespace, which the first call creates. Returns `None` if the
+    /// system forbids user namespaces, or overlay mounts in them.
     fn get() -> Option<&'static UserNamespace> {
         static NAMESPACE: OnceLock<Option<UserNamespace>> = OnceLock::new();
         let create = || {
@@ -163,7 +165,8 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// Creates the namespaces, and also returns their root directory.
+    /// Creates a mount namespace in which overlays keep changes away from the real files, and an
+    /// IPC namespace. Also returns a descriptor for the root directory of that mount namespace.
     pub(super) fn create(
         config: ViewConfig<'_>,
         own_directories: &[PathBuf],

@@ -17,7 +17,9 @@ fn write_port(call: &Call, port: u16) -> nix::Result<()> {
 }
 
 impl State {
-    /// Answers `bind`.
+    /// Handles `bind` before the kernel executes it. Replaces a server's hard-coded port if
+    /// necessary, so that several instances can run at once, and arranges for the outcome to be
+    /// recorded.
     pub(super) fn begin_bind(&self, call: &Call) -> Answer {
         let on_exit = match self.move_of(call) {
             Some((asked, port)) if write_port(call, port).is_ok() => OnExit::EndMovedBind(asked),

@@ -49,7 +49,8 @@ pub(super) enum Redirection {
     Answered(Answer),
 }
 
-/// Returns whether a program stops at a call only so that it can be redirected.
+/// Returns whether the system call with this number changes no file, and is intercepted only so
+/// that the program sees its private copies in place of the real files.
 pub(super) fn is_lookup(number: i64) -> bool {
     NAMING_CALLS.contains(&number)
         || LOOKUPS
@@ -58,7 +59,8 @@ pub(super) fn is_lookup(number: i64) -> bool {
             .any(|each| each.0 == number)
 }
 
-/// Makes a thread map its [scratch memory](super::tracer::Thread::scratch), and then repeat its call.
+/// Makes a thread allocate the [buffer](super::tracer::Thread::scratch) to which the supervisor
+/// writes redirected paths, and then repeat its system call.
 fn map_scratch(call: &Call) -> Answer {
     let protection = (libc::PROT_READ | libc::PROT_WRITE) as u64;
     let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;

@@ -125,7 +125,8 @@ pub(super) fn separate_connection(call: &Call, result: i64) -> i64 {
 }
 
 impl State {
-    /// Returns the scheduled file, and the description of a thread for its scheduler.
+    /// Returns the SQLite database whose locks Rowlock schedules, and the `Caller` that identifies
+    /// the thread `tid` to its scheduler. Returns `None` if there is no such database or thread.
     fn sqlite_caller(&self, tid: Pid) -> Option<(&ScheduledFile, Caller)> {
         let (file, program) = self.config.sqlite.as_ref()?;
         let thread = self.threads.get(&tid)?;
@@ -272,7 +273,8 @@ impl State {
         pipe.is_some() && pipe == identity(descriptor_link(call).as_ref())
     }
 
-    /// Returns whether a call of `connect` names an IP address, and the program has been given a service.
+    /// Returns whether a `connect` may lead to an external service, such as a mail server. That is
+    /// assumed if it names an IP address, and the program is allowed to use at least one service.
     fn may_call_service(&self, call: &Call) -> bool {
         let family = call.memory().read(call.args[1]).map(u16::from_ne_bytes);
         let network = self.config.network.as_ref();
@@ -280,7 +282,8 @@ impl State {
             && network.is_some_and(|network| !network.routes.is_empty())
     }
 
-    /// See [`Supervisor::proceed`](super::Supervisor::proceed).
+    /// Resumes a thread that the scheduler for SQLite has paused, for example before a transaction.
+    /// `number` is the thread's position in the order in which the program has created its threads.
     pub(super) fn proceed(&self, number: usize) {
         let thread = self
             .threads
@@ -292,7 +295,9 @@ impl State {
         }
     }
 
-    /// Reads the time of day from the scheduler, if the program is on SQLite.
+    /// Returns the virtual time of day that the scheduler for SQLite keeps for this thread's
+    /// program, since the Unix epoch. Returns `None` if the program has no scheduled SQLite
+    /// database.
     pub(super) fn read_sqlite_clock(&self, tid: Pid) -> Option<Duration> {
         let (file, caller) = self.sqlite_caller(tid)?;
         Some(file.scheduler().read_clock(caller))

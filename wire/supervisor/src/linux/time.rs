@@ -102,7 +102,8 @@ pub(super) struct Wait {
     errno: i32,
     is_absolute: bool,
     has_expired: bool,
-    /// See [`Supervisor::hold_waits`](super::Supervisor::hold_waits).
+    /// Whether [`Supervisor::hold_waits`](super::Supervisor::hold_waits) has suspended the timeout
+    /// of this wait, so that only an event such as input can end it.
     is_held: bool,
 }
 

@@ -164,13 +164,17 @@ pub(super) struct State {
     pub(super) files: FileLog,
     /// The latest listing of each directory with private entries, by the process and the descriptor that read it.
     pub(super) listings: BTreeMap<(Pid, i32, PathBuf), Listing>,
-    /// Whether the program has the filter with which `execve` is redirected.
+    /// Whether the program has the second seccomp filter, which intercepts `execve` so that its
+    /// path can be redirected to a private copy.
     pub(super) stops_at_executions: bool,
     /// The Unix sockets that the program has bound.
     pub(super) own_sockets: BTreeSet<SocketId>,
-    /// See [`Supervisor::begin_work`](super::Supervisor::begin_work).
+    /// Whether the program has finished starting, as declared by
+    /// [`Supervisor::begin_work`](super::Supervisor::begin_work). Only from then on does a denied
+    /// change count as essential to the program's work.
     pub(super) is_working: bool,
-    /// See [`Supervisor::release_children`](super::Supervisor::release_children).
+    /// Whether new children of the program's first process are left untraced, so that other
+    /// supervisors can attach to them. A fork server needs this.
     pub(super) releases_children: bool,
     /// The new child processes from which the supervisor is to detach at their first ptrace stop.
     leaving: BTreeSet<Pid>,
@@ -296,7 +300,8 @@ impl State {
         });
     }
 
-    /// Records an attempt that is being denied because the view has no private copy of its target.
+    /// Records that the program is denied a change to `target`, because the sandbox cannot give it
+    /// a private copy of that file or object.
     pub(super) fn deny_for_view(&mut self, target: Target, is_essential: bool) {
         let needs_namespaces = self
             .config
@@ -454,7 +459,8 @@ impl State {
         })
     }
 
-    /// Passes a call to the module that answers it. `streak` is the thread's [`Thread::clock_streak`].
+    /// Passes an intercepted system call to its handler. `streak` is the number of consecutive
+    /// clock readings that the thread has made directly before this call.
     fn dispatch(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
         let process = self.thread(call.tid).process;
         if let Some(answer) = self.answer_for_sqlite(call)? {

@@ -43,12 +43,14 @@ pub struct View {
     root: Tree,
     own_directories: Vec<PathBuf>,
     method: Method,
-    /// The resolved path of [`ViewConfig::temporary_directory`].
+    /// The directory in which programs change real files, but whose changes a rollback undoes too.
+    /// It is [`ViewConfig::temporary_directory`] with symbolic links resolved.
     temporary_directory: PathBuf,
     /// The temporary directory, opened so that paths are resolved as if it were the root directory.
     /// A rollback therefore cannot follow a symbolic link from there to other real files.
     temporary_files: Tree,
-    /// The changes since the last checkpoint, if there has been one.
+    /// The saved originals of the changed files, which `roll_back` restores. It is `None` until
+    /// `checkpoint` has been called.
     journals: Mutex<Option<Journals>>,
 }
 
@@ -188,7 +190,8 @@ impl View {
         }
     }
 
-    /// Returns the files to which calls are redirected, unless the view has an overlay.
+    /// Returns the private copies of changed files, to which the supervisor redirects system calls.
+    /// Returns `None` if the view uses overlay mounts, where the kernel makes the copies.
     pub(super) fn private_files(&self) -> Option<&Copies> {
         match &self.method {
             Method::Overlay(_) => None,
@@ -293,7 +296,9 @@ impl View {
         changes.temporary.undo(&self.temporary_files)
     }
 
-    /// Notes that a program is about to change the file at a resolved path.
+    /// Saves the state of a file that a program is about to change, so that `roll_back` can restore
+    /// it. `path` must be free of `..` and symbolic links. Does nothing before the first
+    /// `checkpoint`.
     pub(super) fn save_original(&self, path: &Path, modification: Modification) {
         let has_copy =
             self.is_in_store(path) || self.overlay().is_some_and(|overlay| overlay.covers(path));

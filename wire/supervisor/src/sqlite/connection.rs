@@ -87,9 +87,12 @@ pub(super) struct Connection {
     /// other connections get to run while it still holds that lock.
     pub(super) stops_before_end: bool,
     pub(super) attempts: Option<Attempts>,
-    /// See [`Accesses::pages`](super::Accesses::pages).
+    /// The numbers of all database pages that the connection may have read or written so far. A
+    /// later transaction may depend on any of them, because SQLite reads a cached page without a
+    /// system call.
     pub(super) pages: BTreeSet<u32>,
-    /// The index in [`BUSY_DELAYS`] of its busy handler's next sleep, unless a new statement has begun.
+    /// The index in [`BUSY_DELAYS`] of the sleep that SQLite's busy handler is expected to make
+    /// next for this connection. A new statement begins with the first delay instead.
     next_delay: usize,
 }
 
@@ -159,9 +162,9 @@ impl Connection {
         self.expected_marks = 1 + u32::from(self.snapshot != header);
     }
 
-    /// Returns the [`StopLevel`] that the search needs if a connection fails with "database is
-    /// locked" instead of waiting when this request is denied. Returns `None` if the request needs
-    /// no additional stops.
+    /// Returns where the scheduler must pause connections if a connection that is denied this lock
+    /// fails with "database is locked" instead of waiting. Returns `None` if the request needs no
+    /// additional pauses.
     pub(super) fn level_without_waiting(request: LockRequest, role: Role) -> Option<StopLevel> {
         match role {
             Role::Begin if request.locks == PENDING => Some(StopLevel::AllLocks),
@@ -172,8 +175,8 @@ impl Connection {
 
     /// Returns whether to deny a request although the lock is free, in order to test whether the
     /// connection waits for locks. The test is needed only if a connection that does not wait would
-    /// require more stops than `level` has. It is repeated up to `TEST_REFUSAL_ATTEMPTS` times in a
-    /// row.
+    /// require pausing connections at more places than `level` does. It is repeated up to
+    /// `TEST_REFUSAL_ATTEMPTS` times in a row.
     pub(super) fn needs_test_refusal(&self, request: LockRequest, level: StopLevel) -> bool {
         let is_unfinished = |attempts: Attempts| {
             attempts.is_test_refusal

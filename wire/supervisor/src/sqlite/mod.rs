@@ -70,7 +70,8 @@ impl ScheduledFile {
         ScheduledFile { path, scheduler }
     }
 
-    /// Returns its scheduler. Drop the guard before calling a supervisor, which may be waiting for it.
+    /// Locks and returns the scheduler of this database's file locks. Drop the guard before calling
+    /// a supervisor, which may be waiting for the same mutex.
     pub fn scheduler(&self) -> MutexGuard<'_, LockScheduler> {
         self.scheduler
             .lock()
@@ -85,7 +86,7 @@ pub enum StopLevel {
     /// Connections are never paused. This suits a setup command, which runs alone.
     #[default]
     None,
-    /// Before each transaction.
+    /// Connections are paused before each transaction.
     Transactions,
     /// Connections are also paused before they take the write lock, and while they hold it. This is
     /// needed for a transaction that reads first and then writes. If another connection has the
@@ -97,14 +98,15 @@ pub enum StopLevel {
     AllLocks,
 }
 
-/// The settings of a [`LockScheduler`].
+/// The settings of a [`LockScheduler`], which determine where it pauses the programs that share a
+/// SQLite database, and how their virtual time passes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StopRules {
-    /// Where connections stop.
+    /// The places at which connections are paused, so that other programs can run first.
     pub level: StopLevel,
-    /// Whether the scheduler tests that `level` has enough stops. It does so by denying locks that
-    /// are free, and checking that each connection waits and retries instead of failing with
-    /// "database is locked".
+    /// Whether the scheduler tests that `level` pauses connections at enough places. It does so by
+    /// denying locks that are free, and checking that each connection waits and retries instead of
+    /// failing with "database is locked".
     pub has_test_refusals: bool,
     /// How many times in a row a program may sleep, or fail to get a lock, before it counts as
     /// polling. A polling program runs only when no other program can. Its count restarts when it
@@ -183,8 +185,8 @@ pub struct Accesses {
     /// The error of the last statement that did not get its lock.
     pub refusal: Option<Refusal>,
     /// Set if the scheduler denied a free lock to test whether a connection waits for locks, and
-    /// the test showed that the current stops do not suffice. The run must then be discarded, and
-    /// repeated with the stops of this level.
+    /// the test showed that connections must be paused at more places. The run must then be
+    /// discarded, and repeated with this level.
     pub needed_level: Option<StopLevel>,
 }
 

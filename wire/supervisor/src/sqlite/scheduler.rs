@@ -17,7 +17,7 @@ pub(crate) struct Caller {
     pub(crate) program: usize,
     /// The ID of its process.
     pub(crate) process: i32,
-    /// See [`Stop::thread`].
+    /// The thread's position in the order in which its program has created its threads, from 1.
     pub(crate) thread: usize,
     /// The time on the program's monotonic clock.
     pub(crate) now: Duration,
@@ -37,13 +37,14 @@ pub(crate) enum Operation {
     /// An effect outside the database that others can observe: the program reports an event, or
     /// connects to a service.
     Effect,
-    /// An operation on the lock of another file.
+    /// A lock operation on a file that is not part of the scheduled database.
     LockOtherFile,
-    /// An attempt to create or to change another file. After a sleep, it may be a poll for a lock file.
+    /// An attempt to create or to change a file that is not part of the scheduled database. If it
+    /// follows a sleep, the program may be polling for a lock file.
     ChangeOtherFile,
 }
 
-/// The answer to an [`Operation`].
+/// What the scheduler does with an intercepted system call (an [`Operation`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// The call is executed as if there were no scheduler.
@@ -64,8 +65,9 @@ struct StoppedThread {
     /// Set if the program got "database is locked" and then slept, presumably to retry by itself.
     /// It has the index of the connection and the lock request that was denied.
     retried: Option<(usize, LockRequest)>,
-    /// If this stop follows a sleep or a "database is locked" error, the program's [count of such
-    /// stops](Program::yields). Otherwise 0.
+    /// If the thread was paused after a sleep or a "database is locked" error, the number of such
+    /// pauses since its program's last write. Otherwise 0. A high number means that the program is
+    /// polling.
     yields: u32,
     may_proceed: bool,
 }
@@ -98,7 +100,8 @@ struct Program {
     lead: Duration,
 }
 
-/// The locks of one SQLite database, and the threads that have stopped. See the [module](super).
+/// Tracks the file locks of one SQLite database, and pauses the threads that use it, so that the
+/// caller can choose the order of their transactions. See the [module](super).
 #[derive(Debug, Default)]
 pub struct LockScheduler {
     rules: StopRules,
@@ -265,7 +268,10 @@ impl LockScheduler {
         std::mem::take(&mut self.accesses)
     }
 
-    /// See [`Accesses::pages`].
+    /// Returns the numbers of the database pages on which the operations since the last
+    /// `take_accesses` may depend: all pages that their connections have ever read or written.
+    /// Returns `None` if those pages are unknown, if the operations include only a part of a
+    /// transaction, or at `StopLevel::AllLocks`.
     fn used_pages(&self) -> Option<BTreeSet<u32>> {
         let mut pages = BTreeSet::new();
         for (at, was_in_transaction) in &self.used {
@@ -407,7 +413,7 @@ impl LockScheduler {
         }
     }
 
-    /// Forgets the stop of a thread that has ended.
+    /// Removes a thread that has ended from its program's paused threads.
     pub(crate) fn end_thread(&mut self, caller: Caller) {
         self.program(caller).stopped.remove(&caller.thread);
     }

@@ -12,7 +12,8 @@ use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{DeclarationError, KeyPart};
 
 impl SqlBuilder<'_> {
-    /// Returns the parts of the advisory key, validated for the dialect.
+    /// Parses the table's template for advisory lock keys, such as `tenant-{id}`, into literal text
+    /// and columns. On MySQL and MariaDB, a backslash in the text is an error.
     pub(super) fn key(&self) -> Result<Vec<KeyPart>, DeclarationError> {
         let parts = self.table.key_parts()?;
         let backslash = |part: &KeyPart| matches!(part, KeyPart::Text(t) if t.contains('\\'));

@@ -33,9 +33,11 @@ pub enum FifoGuard {
 /// from it. They run on the claim's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::claim) struct GuardStatements {
-    /// Acquires the guard and returns true on success. Runs after the transaction has begun.
+    /// Tries to lock the FIFO queue, and returns true on success. Runs after the transaction has
+    /// begun.
     pub(in crate::claim) acquire: Statement,
-    /// Releases the guard after the transaction. `None` if ending the transaction releases it.
+    /// Releases the lock of the FIFO queue after the transaction. `None` if ending the transaction
+    /// releases it.
     pub(in crate::claim) release: Option<Statement>,
 }
 

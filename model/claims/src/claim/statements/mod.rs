@@ -63,7 +63,7 @@ pub(super) struct SettlementStatements {
 }
 
 impl SettlementStatements {
-    /// Returns the statements that perform `settlement`.
+    /// Returns the statements that store `settlement`, the outcome of a job, in the job's row.
     pub(super) fn statements(
         &self,
         settlement: Settlement,
@@ -144,10 +144,10 @@ pub(super) struct AdvisoryStatements {
 /// The statements that claim one row under the advisory strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TakeStatements {
-    /// Increments the attempt, if that needs a separate statement. Affects no row if the row is not
-    /// claimable anymore.
+    /// Increments the row's attempt counter, if that needs a separate statement. Affects no row if
+    /// the row is not claimable anymore.
     pub(super) increment: Option<Statement>,
-    /// Returns the row with the attempt value from before the increment.
+    /// Reads the claimed row, with the value that its attempt counter had before the claim.
     pub(super) read: Statement,
 }
 

@@ -24,7 +24,8 @@ const QUERIES: &str = "select insert update delete merge replace with values tab
 /// The commands that can end a transaction, or a part of it.
 const ENDINGS: &str = "commit end rollback abort discard";
 
-/// The commands that concern their own session. On MySQL, some of them also commit.
+/// The SQL commands that normally affect only the session that sends them. On MySQL, some of them
+/// also commit.
 const SESSION_COMMANDS: &str =
     "begin start savepoint release set reset show deallocate use notify unlisten";
 
@@ -473,7 +474,9 @@ impl Catalog {
         }
     }
 
-    /// Adds the sequence that the arguments of `nextval` or `setval` name.
+    /// Adds to `effects` the use of the sequence that is named in the `arguments` of `nextval` or
+    /// `setval`. Unless the name is a constant that refers to a known sequence, the statement is
+    /// assumed to conflict with every other.
     fn add_sequence(&self, arguments: &[Token], effects: &mut Effects) {
         let tokens = match arguments {
             [Text(Some(name)), Symbol(')' | ','), ..] => tokenize(name, self.dialect),

@@ -27,7 +27,8 @@ const MAX_ROWS: usize = 2_000;
 /// The number of row versions above which a commit counts as writing the whole table.
 const MAX_CHANGED_ROWS: usize = 32;
 
-/// The catalog and the accesses of the properties, which are the same in all runs of a search.
+/// The information for deciding which steps conflict that is the same in all runs of a search: the
+/// database's catalog, and what the checked properties read.
 #[derive(Debug)]
 pub(in crate::search) struct Analysis {
     catalog: Catalog,
@@ -120,7 +121,8 @@ struct Session {
 /// value has its integer, text and UUID columns.
 type Versions = BTreeMap<String, Pattern>;
 
-/// The accesses of one run.
+/// Records which tables, rows and locks each step of one run reads and writes, so that the search
+/// can tell for which steps the order matters.
 #[derive(Debug)]
 pub(in crate::search) struct Tracker {
     analysis: Arc<Analysis>,
@@ -130,13 +132,14 @@ pub(in crate::search) struct Tracker {
     /// Whether a statement has had unknown effects, after which the catalog cannot be trusted.
     is_lost: bool,
     step: Footprint,
-    /// The processes that have taken part in the step.
+    /// The processes that have taken part in the current step.
     processes: BTreeSet<usize>,
-    /// The tables for which the step may have committed a write.
+    /// The tables for which the current step may have committed a write.
     committed: BTreeSet<Arc<str>>,
-    /// The number of the step. The start of the run is step 0.
+    /// The number of the current step. The start of the run is step 0.
     number: usize,
-    /// The numbers of the steps that may have fixed a value of `now()` that was used later.
+    /// The numbers of the steps that may have started a transaction that later used `now()`. They
+    /// count as using the clock, because PostgreSQL's `now()` is the start time of the transaction.
     timed_steps: BTreeSet<usize>,
     /// The accesses of all statements of each process.
     totals: BTreeMap<usize, Footprint>,
@@ -217,7 +220,9 @@ impl Tracker {
         }
     }
 
-    /// Notes that the transaction of a connection may have ended, and whether that is certain.
+    /// Records that the current step may have ended the transaction of the connection `at`, and so
+    /// may have released its locks and committed its writes. Those locks and writes are forgotten
+    /// only if the end `is_certain`.
     fn end_transaction(&mut self, at: usize, is_certain: bool) {
         let session = self.sessions.entry(at).or_default();
         self.step.merge(&session.held);

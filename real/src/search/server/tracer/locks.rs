@@ -16,7 +16,7 @@ const MAX_LOCKS: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowLock {
-    /// The table and the key.
+    /// The table and the key of the locked row, as text for a report.
     object: String,
     is_exclusive: bool,
 }

@@ -45,11 +45,13 @@ const MAX_ROWS: usize = 10_000;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A statement of the run.
+/// A statement that a process has sent in the traced run, with its result and what is known about
+/// the rows that it reads, changes and locks.
 #[derive(Debug)]
 struct Sent {
     connection: usize,
-    /// The step that sent it, and the one in which it completed.
+    /// `start` is the index of the step that sent the statement. `end` is the index of the step in
+    /// which the statement completed, if it has.
     start: usize,
     end: Option<usize>,
     statement: Statement,
@@ -92,7 +94,8 @@ struct Watched {
     states: Vec<Vec<Row>>,
 }
 
-/// The observations of one run.
+/// Collects the statements, snapshots and locks of one run, from which the cause of the run's
+/// violation is derived.
 #[derive(Debug)]
 pub(super) struct Tracer {
     analysis: Arc<Analysis>,
@@ -154,7 +157,8 @@ impl Sent {
             && commands.iter().any(|c| c.eq_ignore_ascii_case(first))
     }
 
-    /// Returns whether it is one [plain](Self::is_plain) query or write.
+    /// Returns whether the SQL is a single query or write whose effects are known to be [limited to
+    /// tables](Self::is_plain).
     fn is_data_statement(&self, dialect: Dialect) -> bool {
         const COMMANDS: [&str; 7] = [
             "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE",
@@ -162,12 +166,15 @@ impl Sent {
         self.is_plain(&COMMANDS, dialect)
     }
 
-    /// Returns whether it belongs to a transaction that is open after a number of steps.
+    /// Returns whether this statement was sent in the first `steps` steps of the run, and its
+    /// transaction is still open after them.
     fn is_open(&self, steps: usize) -> bool {
         self.start < steps && self.ending.is_none_or(|ending| ending.step >= steps)
     }
 
-    /// Returns the text before its locking clause, if it is a query that has one.
+    /// Returns the text of this query before its locking clause, such as `FOR UPDATE`. Returns
+    /// `None` unless it is a single `SELECT` that has such a clause and whose effects are limited
+    /// to tables.
     fn without_lock(&self, dialect: Dialect) -> Option<&str> {
         let sql = &*self.statement.sql;
         let words = Vec::from_iter(sql_text::words(sql, dialect));
@@ -186,7 +193,8 @@ impl Sent {
             .filter(|_| self.is_plain(&["SELECT"], dialect))
     }
 
-    /// Sends it again with the text `sql`, and returns its rows.
+    /// Runs `sql` in `session` with the arguments of this statement. Returns the rows, or `None` if
+    /// the query fails.
     fn repeat(&self, session: &mut DbSession, sql: &str) -> Option<Vec<Row>> {
         if self.standalone.is_empty() {
             return Some(session.query(sql, &self.statement.args).ok()?.rows.to_vec());
@@ -367,7 +375,8 @@ impl Listener for Tracer {
 }
 
 impl Tracer {
-    /// Notes the current table locks as those after a number of steps.
+    /// Reads the current table locks, and stores them as the state after the first `steps` steps of
+    /// the run. Does nothing except on PostgreSQL.
     fn read_table_locks(&mut self, run: &mut Execution<'_>, steps: usize) {
         if self.dialect == Dialect::Postgres {
             let pids = Vec::from_iter(run.connections.iter().map(Connection::pid));

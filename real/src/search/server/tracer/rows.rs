@@ -119,7 +119,8 @@ impl Sent {
         replies.any(|reply| is_wanted(Verb::of_tag(&reply.tag)))
     }
 
-    /// Returns whether its result counts a row that it has written.
+    /// Returns whether this statement is a write that has matched or changed a row, according to
+    /// the server's reply.
     fn has_written(&self) -> bool {
         self.has_command(Verb::is_write_or_copy)
             && (self.has_matched || self.result.replies.iter().any(|reply| reply.affected > 0))

@@ -167,8 +167,9 @@ impl GlobalState {
         Some(self.judge_current_run().ok()??.contrast)
     }
 
-    /// Returns the process with an unhandled error for which [`check_race`](Self::check_race)
-    /// fails.
+    /// Returns the index of the process whose unhandled error makes the current run violate
+    /// `no race` (see [`check_race`](Self::check_race)). Returns `None` if there is no such
+    /// process, or if the run has not ended.
     pub(crate) fn judged_failure(&mut self) -> Option<usize> {
         self.is_complete().then_some(())?;
         self.judge_current_run().ok()??.failed

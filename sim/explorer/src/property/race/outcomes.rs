@@ -9,7 +9,8 @@ use rowlock_oracle::SerialOutcomes;
 use crate::explorer::Explorer;
 
 impl Explorer {
-    /// Runs a query after the setup, in place of a search. Returns `None` if either fails.
+    /// Runs the setup and then the query `sql`, and returns the rows of that query. No search is
+    /// made. Returns `None` if the setup or the query fails.
     pub fn query_setup(self, sql: &str) -> Option<Vec<Row>> {
         let _limits = limits::enforce(&self.limits);
         let mut global = self.start().ok()?.ok()?.global;
@@ -17,8 +18,8 @@ impl Explorer {
         global.db.query(query, &[]).ok()
     }
 
-    /// Runs the processes one after another, in place of a search. Returns `None` if they cannot be
-    /// started.
+    /// Runs the processes one after another in every order, and returns the outcomes of those runs.
+    /// No concurrent run is explored. Returns `None` if the processes cannot be started.
     pub fn serial_outcomes(self) -> Option<SerialOutcomes> {
         let _limits = limits::enforce(&self.limits);
         let explorer = self.guarantee(Guarantee::NoRace);

@@ -60,7 +60,8 @@ const REDRAW_DISTANCE: u64 = 4_099;
 #[derive(Clone, Debug, Default)]
 struct Turn {
     process: usize,
-    /// The connection of the last step.
+    /// The index of the connection that the process used last. If it can continue on several
+    /// connections, this one is preferred.
     session: Option<u8>,
     request: Option<Arc<str>>,
     steps: usize,
@@ -85,7 +86,7 @@ pub(super) struct SerialRuns {
     order: Vec<Arc<str>>,
     path: Vec<Step>,
     branches: usize,
-    /// The steps of the first complete run.
+    /// The steps of the first serial run in which all processes have finished.
     first: Option<Vec<Step>>,
     visited: FxHashSet<(u128, Vec<Arc<str>>, Option<usize>)>,
     /// For each process specification, the first time that one of its instances failed in a serial
@@ -102,7 +103,9 @@ pub(super) struct SerialRuns {
 }
 
 impl SerialRuns {
-    /// Collects the runs from the current state, which is restored afterward.
+    /// Runs the processes one after another in every order, with the clock advances in `jumps`
+    /// between them, and collects those runs. They start from the current state, which is restored
+    /// afterward.
     pub(super) fn collect(
         global: &mut GlobalState,
         jumps: &[Jump],
@@ -132,7 +135,8 @@ impl SerialRuns {
         result
     }
 
-    /// Returns the runs, even if some are missing.
+    /// Returns the serial runs that were collected, even if some orders of the processes could not
+    /// be run.
     pub(super) fn into_runs(self) -> Vec<SerialRun> {
         self.runs
     }

@@ -417,7 +417,8 @@ impl<'a> Accesses<'a> {
         }
     }
 
-    /// Describes a write, unless its table no longer exists.
+    /// Describes a write for a report, by its step, its kind (insert, update or delete), its table
+    /// and the primary key of its row. Returns `None` if the table no longer exists.
     pub(super) fn change(&self, write: &Write<'_>) -> Option<Change> {
         self.change_of(write.step, write.table, [write.old, write.new])
     }

@@ -203,7 +203,8 @@ impl StaleRead<'_> {
         }
     }
 
-    /// Returns the write that the read has missed, unless the run ends before it.
+    /// Returns the write that the stale read did not see, or `None` if the run ends before that
+    /// write is made.
     pub(super) fn missed(&self) -> Option<&Write<'_>> {
         let mut writes = self.log.writes.iter();
         writes.find(|write| self.log.change(write).as_ref() == Some(self.change))

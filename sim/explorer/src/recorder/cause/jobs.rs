@@ -28,7 +28,7 @@ type Job = u32;
 /// A row version, with the index of its row's version chain.
 type Image<'a> = (usize, &'a Row);
 
-/// The jobs of a run.
+/// Tracks which rows and steps belong to which job, in a run of workers that handle many jobs.
 struct Jobs<'a> {
     log: &'a Accesses<'a>,
     /// The job to which each row belongs, by the index of the row's version chain. Rows that belong
@@ -171,8 +171,9 @@ impl<'a> Jobs<'a> {
         self.log.writes.iter().any(|w| parts.contains(&w.step))
     }
 
-    /// Returns the jobs whose rows a statement returns, writes or tries to write. It takes the
-    /// steps `parts`, of which `step` is the last.
+    /// Returns the jobs whose rows a statement returns, writes or tries to write. A statement can
+    /// span several steps, as when it waits for a lock. `parts` lists those steps, and `step` is
+    /// the last of them.
     fn follow_statement(&mut self, parts: &[usize], step: usize) -> BTreeSet<Job> {
         let log = self.log;
         let party = process(&log.events[step]);

@@ -55,7 +55,8 @@ use super::reorder::Rerun;
 /// violation starts from them.
 #[derive(Debug)]
 pub(crate) enum PropertyInput {
-    /// A cycle of dependencies of one of these kinds.
+    /// A cycle of dependencies between transactions that violates one of these isolation
+    /// guarantees.
     Cycle(Vec<Guarantee>),
     /// The rows that this query reads at the end of the run.
     Query(String),
@@ -64,13 +65,15 @@ pub(crate) enum PropertyInput {
     Outcome(Differences),
     /// The steps with these indexes, whose events a monitor counted toward the violation.
     Steps(Vec<usize>),
-    /// The failure of [`Evidence::failed`], or else of the process that took the last step.
+    /// The failure of a process: the one that [`Evidence::failed`] names, or else the one that took
+    /// the last step.
     Failure,
     /// The waits that remain at the end of the run.
     Waits,
     /// The locks and other resources that remain at the end of the run.
     Leak,
-    /// Something that the reads, writes and waits do not explain.
+    /// A violation that reads, writes and lock waits do not explain, such as a panic. No cause is
+    /// derived for it.
     Other,
 }
 

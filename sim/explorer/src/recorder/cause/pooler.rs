@@ -171,8 +171,8 @@ impl Run<'_> {
         })
     }
 
-    /// Returns the first statement after `taken` with which its client would have released the lock
-    /// on a direct connection.
+    /// Returns the first step after `taken`, in which a client took the advisory lock `lock`, whose
+    /// query would have released that lock if the client had been connected without a pooler.
     fn unlock(&self, taken: usize, lock: &LockEntry) -> Option<usize> {
         let events = self.log.events;
         let holds_after = |steps: &[usize]| {

@@ -947,7 +947,9 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     found
 }
 
-/// Names the anomaly if two links are a cycle between two committed transactions.
+/// Returns Adya's name for the isolation anomaly if `links` are two dependencies that form a cycle
+/// between two committed transactions. `missed` holds the writes that a read did not see. The name
+/// is `G-single` if there is exactly one such write, and `G2` otherwise.
 fn adya_name(
     links: &[Link<'_>],
     missed: &[&Write<'_>],

@@ -168,7 +168,8 @@ impl Run<'_> {
         Some(step + states.position(|state| !state.transactions.iter().any(is_own))?)
     }
 
-    /// Returns the writes of the steps that a monitor counted.
+    /// Returns the writes of the steps that contributed to the violation, if the violated property
+    /// is a monitor (a check on the sequence of events). For other properties, there are none.
     fn counted_writes(&self) -> impl Iterator<Item = &Write<'_>> {
         self.log.writes.iter().filter(
             |write| matches!(self.input, PropertyInput::Steps(steps) if steps.contains(&write.step)),

@@ -34,10 +34,12 @@ const RESTART_DELAY: i64 = SECOND;
 /// value applies normally, and the second once the workers have been found to poll like that.
 const BUSY_STEPS: (usize, usize) = (500, 20);
 
-/// The greatest number of the point at which a statement is preempted.
+/// When a statement is interrupted at random, the place is drawn from at most this many of the
+/// first points at which it can be interrupted.
 const PREEMPTION_POINT_MAX: usize = 8;
 
-/// How an episode ends, unless a step violates a property.
+/// How an episode (a random test with a few jobs and at most one fault) ends, unless a step
+/// violates a property.
 pub(super) enum Outcome {
     Done,
     /// The end condition with this name is never met, typically because a job was lost. The `Quiet`
@@ -45,7 +47,7 @@ pub(super) enum Outcome {
     Lost(Quiet, Property),
     /// The process that adds the jobs does not finish.
     Blocked,
-    /// A program cannot be run any further.
+    /// Rowlock has stopped running a worker's program, for example because it has reached a limit.
     CutOff,
     /// The episode has reached the maximum number of steps.
     TooLong,
@@ -93,7 +95,8 @@ impl InjectedFault {
     }
 }
 
-/// The state of the workers that lasts from one episode to the next.
+/// The state of the workers that lasts from one episode to the next. An episode is a random test
+/// with a few jobs and at most one fault, and the same running workers handle many of them.
 #[derive(Debug, Default)]
 pub(super) struct Deployment {
     /// When each worker that is not running is to start.
@@ -102,7 +105,8 @@ pub(super) struct Deployment {
     pub(super) producer: Option<usize>,
     /// Whether the workers have finished starting, so that jobs may arrive.
     pub(super) is_ready: bool,
-    /// Whether the workers have been found not to sleep.
+    /// Whether the workers poll without sleeping, so that they could still take steps when the
+    /// clock last had to advance.
     is_busy: bool,
     /// How often each event has been reported.
     events: BTreeMap<Arc<str>, u32>,
@@ -117,9 +121,9 @@ pub(super) struct Deployment {
     /// distant time in few steps. A violation after that is not reported, because the lateness may
     /// have caused it.
     pub(super) exceeds_bounds: bool,
-    /// How far ahead the last episode has looked, in microseconds: the time from its last job,
-    /// event or fault to the first timer that it did not wait for. It is `None` if no timer was
-    /// left.
+    /// For how long the last episode watched the idle workers before it ended, in microseconds: the
+    /// time from its last job, event or fault to the first timer that it did not wait for. It is
+    /// `None` if no timer was left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
     inserts: InsertTracker,
@@ -142,7 +146,8 @@ pub(super) struct Tally {
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
 }
 
-/// An episode in progress.
+/// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
+/// most one fault, and lasts until the jobs are done.
 pub(super) struct Episode<'a> {
     pub(super) global: &'a mut GlobalState,
     pub(super) checks: &'a mut PropertyChecker,

@@ -57,7 +57,7 @@ pub struct Series {
     /// The number that distinguishes this series from the others of the same check. Together with
     /// the seed, it determines the random choices.
     pub number: u32,
-    /// The number of its episodes.
+    /// The number of episodes to run, each with a few jobs and at most one fault.
     pub episodes: u32,
 }
 
@@ -114,7 +114,7 @@ struct Failure {
     needs_fault: bool,
 }
 
-/// Why an episode does not pass.
+/// Why an episode (a random test with a few jobs and at most one fault) does not pass.
 enum Halt {
     Failed(Box<Failure>),
     /// The property is violated, but the episode is not counted. Its timers had fired later than
@@ -131,7 +131,8 @@ impl Halt {
     }
 }
 
-/// A series in progress.
+/// The state of a running *series*: a sequence of random tests (episodes) of workers that never
+/// exit, each with a few jobs and at most one fault.
 struct SeriesRun<'a> {
     run: &'a mut ActiveExploration,
     limits: &'a Limits,
@@ -467,7 +468,8 @@ impl<'a> SeriesRun<'a> {
         Ok(found)
     }
 
-    /// Runs some episodes from the setup.
+    /// Restores the database to its state after the setup, restarts the workers, and runs one
+    /// episode (a few jobs and at most one fault) for each of `plans`.
     fn rerun(&mut self, plans: &[Plan]) -> Result<(), Halt> {
         // The time may have run out while a program was running.
         if interrupt::poll_now().is_err() {
@@ -478,7 +480,8 @@ impl<'a> SeriesRun<'a> {
         plans.iter().try_for_each(|plan| self.episode(plan))
     }
 
-    /// Runs some episodes from the setup, and returns the run if it violates `property`.
+    /// Restarts the workers from the state after the setup, and runs the jobs and faults that
+    /// `plans` describe. Returns that run if it violates `property`.
     fn failure_of(
         &mut self,
         plans: &[Plan],

@@ -17,7 +17,7 @@ use crate::runtime::response_outcome;
 use crate::state::global::GlobalState;
 use crate::state::trie::Action;
 
-/// The kind of step at a [`Place`].
+/// What a worker does at a [`Place`], a point in its code at which a fault can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum PlaceKind {
     /// A worker reports an event or calls a service.
@@ -34,7 +34,8 @@ pub(super) enum PlaceKind {
 /// event, regardless of the values in it and of the instance that performs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Place {
-    /// See [`site`].
+    /// A hash that identifies the program and the text of the statement or event, without variable
+    /// parts such as numbers. It is computed by [`site`].
     pub(super) site: u64,
     /// The digest of the previous statement in the same transaction, if there is one. It
     /// distinguishes statements with the same text, such as the `COMMIT` of two different

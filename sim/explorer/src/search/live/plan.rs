@@ -113,7 +113,8 @@ pub(super) struct Fault {
     pub(super) wakener: Wakener,
 }
 
-/// The decisions that are made before an episode starts.
+/// The random decisions that are made in advance for one test of the workers (an episode), such as
+/// when its jobs arrive and which fault is injected.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     /// The seed for the random decisions that are made while the episode runs, such as which step

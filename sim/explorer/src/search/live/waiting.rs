@@ -159,7 +159,8 @@ impl Waiting {
         self.gives_up_at = None;
     }
 
-    /// Notes the arrival of a job, or the start or the end of a fault.
+    /// Records that a job has arrived, or that a fault has started or ended. This restarts the time
+    /// for which the workers keep running before the episode ends.
     pub(super) fn note_disturbance(&mut self, now: i64) {
         self.note_progress(now);
         self.settle_anew(now);
@@ -170,7 +171,9 @@ impl Waiting {
         self.settling_from = None;
     }
 
-    /// Notes an event that has now been reported `count` times.
+    /// Records that a worker has reported an event, whose text has now occurred `count` times. This
+    /// counts as progress. The first `SETTLING_EVENTS_MAX` events also restart the time for which
+    /// the workers keep running before the episode ends.
     pub(super) fn note_event(&mut self, now: i64, count: u32) {
         self.repetitions = self.repetitions.max(count);
         self.note_progress(now);

@@ -27,7 +27,9 @@ const SCOUTED_STATES: u64 = 1_000;
 /// The description of one search, from which each thread builds its own copy of the explorer.
 pub(super) struct Job<'a> {
     pub(super) spawner: &'a dyn Spawner,
-    /// See [`Explorer::configuration`](crate::Explorer::configuration).
+    /// A description of the original explorer's scope, setup, processes and checks, with which each
+    /// thread verifies that its own copy is equivalent. See
+    /// [`Explorer::configuration`](crate::Explorer::configuration).
     pub(super) configuration: &'a str,
     pub(super) limits: &'a Limits,
     pub(super) until: StopCondition,
@@ -45,7 +47,8 @@ pub(super) struct Job<'a> {
 pub(super) struct Report {
     pub(super) result: SearchResult,
     pub(super) counters: Counters,
-    /// The values of [`ActiveExploration::flags`].
+    /// Whether certain things have happened in any run on this thread, such as a conflict between
+    /// processes, in the order of [`ActiveExploration::flags`].
     pub(super) flags: Vec<bool>,
     /// For each process specification, the digests of the nodes of its trie. They identify the
     /// sequences of replies for which this thread has recorded the behavior of the process.
@@ -144,7 +147,8 @@ impl Job<'_> {
 }
 
 impl ActiveExploration {
-    /// Returns the flags that record whether something has happened in any execution.
+    /// Returns, in a fixed order, the flags that record whether certain things have happened in any
+    /// run, such as a conflict between processes or a property's query returning a row.
     pub(super) fn flags(&mut self) -> impl Iterator<Item = &mut bool> {
         let global = &mut self.global;
         let checks = &mut self.checks;

@@ -16,20 +16,21 @@ use crate::reduction::reduce::PortableSleepEntry;
 use crate::state::global::GlobalState;
 use crate::state::visited::{SharedTable, lock};
 
-/// A transition of the search: a choice, and the choices that a reduction took together with it.
+/// A transition of the search: a choice, and the choices that were executed immediately after it
+/// because no other process can observe them.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) choice: Choice,
     pub(crate) merged: Vec<Choice>,
 }
 
-/// A path from the initial state.
-///
-/// Its copies share their steps. A deep search can fill the permitted memory with the paths that it
-/// publishes, and the memory limit is not checked while they are passed to the next round.
+/// A sequence of steps from the initial state. It is reference-counted because copying could exceed
+/// the memory limit: a deep search can fill the permitted memory with the paths that its threads
+/// exchange, and the limit is not checked while those are carried over to a restart of the search.
 pub(crate) type Path = Arc<[Step]>;
 
-/// A part of the search.
+/// A part of the state space that one thread of a parallel search takes from the shared queue and
+/// explores.
 #[derive(Debug)]
 pub(crate) enum Task {
     /// The initial state.
@@ -82,7 +83,8 @@ impl Knowledge {
     }
 }
 
-/// The reason why a round ends before it has explored everything.
+/// The reason why a round (one attempt of a parallel search) ends before it has explored
+/// everything.
 #[derive(Clone, Debug)]
 pub(crate) enum Ending {
     /// A step has disproved an assumption of the reductions, so all threads must start again.
@@ -108,7 +110,9 @@ struct Queue {
     finished: u64,
 }
 
-/// One attempt to explore the whole state space under fixed assumptions.
+/// The data that the threads of a parallel search share during one attempt to explore the whole
+/// state space. If a step disproves an assumption of the reductions, such as that no process reads
+/// its clock, the threads start again with a new `Round`.
 #[derive(Debug)]
 pub(crate) struct Round {
     /// The paths on which threads learned new facts in earlier rounds, in order. Every thread
@@ -163,7 +167,8 @@ impl Round {
         self.members.fetch_add(1, Relaxed)
     }
 
-    /// Checks that a thread starts with the same knowledge as the others.
+    /// Checks that a thread starts with the same learned facts about the program as the first
+    /// thread that called this function, so that all threads make the same assumptions.
     pub(crate) fn agree_on(&self, knowledge: Knowledge) -> Result<(), Ending> {
         if *self.knowledge.get_or_init(|| knowledge) == knowledge {
             Ok(())

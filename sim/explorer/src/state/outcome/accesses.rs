@@ -28,7 +28,8 @@ impl GlobalState {
         oracle.into_iter().flat_map(Oracle::watches)
     }
 
-    /// Drops the accesses of the steps that have been undone.
+    /// Removes the statements and commits of undone steps from the log with which the `no race`
+    /// check detects lost updates.
     pub(crate) fn truncate_accesses(&mut self) {
         let length = self.state.path.len();
         if let Some(race) = &mut self.race {

@@ -28,7 +28,9 @@ pub(crate) struct Tally {
     /// The result to report for a script (a process of a scenario file) that has stopped at an
     /// unhandled error.
     pub(crate) script_failure: Option<Answer>,
-    /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
+    /// The number of steps in which the process has committed a write to a row, even one that left
+    /// its values unchanged. It becomes
+    /// [`Participant::writes`](rowlock_oracle::Participant::writes).
     pub(crate) writes: u32,
     pub(crate) summary: StatementSummary,
     /// Hashes of the results that the process has read from *watched* columns, and of the rows that
@@ -70,7 +72,8 @@ fn only_describes(request: &HostRequest) -> bool {
 }
 
 impl GlobalState {
-    /// Returns the tally of a process without copying it, or `None` if nothing has been recorded.
+    /// Returns the events, results and writes that have been recorded for a process for the
+    /// `no race` check, or `None` if there are none.
     fn stored_tally(&self, process: usize) -> Option<&Tally> {
         let digest = self.state.processes[process].tally;
         self.race.as_ref()?.tallies.get(&digest)
@@ -255,7 +258,8 @@ impl GlobalState {
         self.race().writes_before_step = self.write_count();
     }
 
-    /// Attributes the writes of the last step to its process.
+    /// If the last step has committed a write, records that commit for the `no race` check and
+    /// counts it for the process that took the step.
     pub(crate) fn end_tallied_step(&mut self) {
         if let Some(process) = self.effects.process.map(usize::from)
             && self.write_count() > self.race().writes_before_step
