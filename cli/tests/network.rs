@@ -43,7 +43,7 @@ fn the_network_is_denied_unless_allowed() {
         &["--count", "1", "--allow-network"],
         &worker,
     );
-    assert_reports(&allowed, 3, &[&format!("does not schedule: {address}")]);
+    assert_reports(&allowed, 3, &[&format!("cannot reorder: {address}")]);
 }
 
 #[test]

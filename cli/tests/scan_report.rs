@@ -555,8 +555,7 @@ fn a_finding_says_how_its_race_came_about() {
         error[check-then-update]: key differs
          = POST /keys after 19 such requests, twice at once: 200 and 200.
          = At a limit of the application, such as a quota: after 19 such requests, two more both
-           succeed. To get there, the scan added the changes of 19 such requests to the rows of the
-           test.
+           succeed. To reach the limit, the scan changed the test's data as 19 such requests would.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
         error[check-then-update]: invoice differs
@@ -642,11 +641,11 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
         Base: 0123456789, the merge base with main
-        Affected routes (paired only with requests of the tests that send them): POST /a
+        Routes affected by the change (not raced against requests that only unaffected tests send): POST /a
         Changes that were not checked:
           startup code, such as settings and models (checked only if it alters SQL or a table)
           test files: test_a.py; test_b.py
-          dependencies (the base runs with the same packages): uv.lock
+          dependencies (the base commit also runs with the packages installed now): uv.lock
 
         Raced 1 of 1 request that the change affects, and 0 pairs of different requests.
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.

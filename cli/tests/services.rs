@@ -100,7 +100,7 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let path = address.replace(':', "/");
     let ping = format!("bash -c 'exec 7<>/dev/tcp/{path}; echo \"*1\" >&7; read <&7' && {worker}");
     let with = |option: &str| run(directory.path(), &["--count=1", option, &address], &ping);
-    let unscheduled = format!("does not schedule: {address}");
+    let unscheduled = format!("cannot reorder: {address}");
     let expected = [&*unscheduled, "--trust-service"];
     assert_reports(&with("--allow-service"), 3, &expected);
     let ignored = format!("{address} not explored");
@@ -114,11 +114,7 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
         let options = ["--count=1", option, socket.to_str().unwrap()];
         run(directory.path(), &options, &command)
     };
-    assert_reports(
-        &with("--allow-service"),
-        3,
-        &["does not schedule: cache.sock"],
-    );
+    assert_reports(&with("--allow-service"), 3, &["cannot reorder: cache.sock"]);
     assert_reports(&with("--trust-service"), 0, &[" holds "]);
     let denied = run(directory.path(), &["--count=1"], &command);
     assert_reports(&denied, 3, &["denied access to cache.sock"]);

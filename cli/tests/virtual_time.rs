@@ -44,7 +44,7 @@ fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
     }
     let sends_it = "SELECT 1; UPDATE counter SET n = :monotonic";
     let found = check_alone(&shell_command(sends_it), "late", &[]);
-    assert_reports(&found, 0, &["in more ways than were tried"]);
+    assert_reports(&found, 0, &["with pauses of only some lengths"]);
 }
 
 #[test]
@@ -363,7 +363,7 @@ fn a_stopped_search_says_what_multiplies() {
     ];
     let expected = [
         "no violation w",
-        "reruns of `sh` were for",
+        "reruns of `sh` were needed to explore",
         "set `--delays` to",
     ];
     assert_reports(&run(directory().path(), &options, &worker), 3, &expected);

@@ -201,13 +201,18 @@ impl fmt::Display for VacuousReason {
                 "no run finished within the bounds, so no final state was checked"
             }
             VacuousReason::NeverHappened(name) => {
-                return write!(f, "`{name}` never happened, although it must in some run");
+                return write!(
+                    f,
+                    "`{name}` never happened, although it is required to happen in \
+                    at least one run"
+                );
             }
             VacuousReason::NotExercised(text) => text,
             VacuousReason::NoSerialEnd(name) => {
                 return write!(
                     f,
-                    "`{name}` does not exit, so there is no outcome to compare"
+                    "`{name}` does not exit, so there is no outcome of running the processes one \
+                     after another to compare with"
                 );
             }
             VacuousReason::NoEvent(name) => {

@@ -258,4 +258,4 @@ def test_a_server_says_that_it_cannot_tell_close_times_apart(rowlock):
 
     result = rowlock.setup(SCHEMA).process(program, count=2).confirm().check()
     assert (result.verdict, result.kind) == ("review", "differs")
-    assert "cannot show a difference in times" in " ".join(str(result).split())
+    assert "timestamps count as equal if they differ" in " ".join(str(result).split())

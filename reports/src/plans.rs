@@ -14,10 +14,14 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
             "{}: InnoDB does not remove deleted records immediately",
             plan.name()
         )],
-PlanChoice::Cached(sql) => vec![
-format!("{}: a statement that ran before on the connection locks its tables in another order", plan.name()),
-format!("statement: {}", one_line(sql)),
-],
+        PlanChoice::Cached(sql) => vec![
+            format!(
+                "{}: once PostgreSQL has cached this statement on a connection, it locks the \
+                 tables in a different order than on the first execution",
+                plan.name()
+            ),
+            format!("statement: {}", one_line(sql)),
+        ],
         PlanChoice::Statement(plan) => vec![
             format!("plan: {}", plan.name),
             format!("statement: {}", one_line(&plan.sql)),

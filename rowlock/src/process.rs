@@ -113,7 +113,12 @@ where
     V: Serialize + DeserializeOwned,
     F: FnOnce(Database, V) -> R + Function<R, Kind>,
 {
-    let unfit = |error| format!("the value of a closure cannot be passed as JSON: {error}");
+    let unfit = |error| {
+        format!(
+            "the value given to `client_with` cannot be passed to its closure \
+        as JSON: {error}"
+        )
+    };
     let json = serde_json::to_string(value).map_err(unfit)?;
     // For example, a float that is not a number is written as `null`, and cannot be read again.
     serde_json::from_str::<V>(&json).map_err(unfit)?;

@@ -43,8 +43,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let selection = Selection::new(&args.selection);
     if selection.has_note {
-        let message = "`note` stands for the races in libraries, which never fail a scan, so it \
-            need not be accepted";
+        let message = "the argument `note` selects the races in libraries, which never fail a \
+            scan and need not be accepted; leave it out";
         return Err(Failure::Usage(message.to_owned()));
     }
     let (report, project) = selection.read()?;

@@ -613,7 +613,7 @@ fix: lock the tables first, in the same order as your requests, before step `fir
 fix: lock the tables first, in the same order as your requests, at the start of the transaction in step `all` of `m` [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE] [Requests queue behind LOCK TABLE while it waits, so set a lock_timeout as well.]
 remedy: lock the tables first without waiting, at the start of the transaction in step `all` of `m`, and retry that transaction after error 55P03 [LOCK TABLE a, b IN ACCESS EXCLUSIVE MODE NOWAIT] [On busy tables, that can take many attempts.]
 advice: pause or retry the requests that use the migration's tables in a transaction, while the migration runs
-remedy: add `SET SESSION lock_wait_timeout = 0; ...; SET SESSION lock_wait_timeout = DEFAULT` around step `alter` of `m`, and retry the statement after error 1205 [This does not limit how long the migration holds a lock, and the limit applies to each wait.]
+remedy: add `SET SESSION lock_wait_timeout = 0; ...; SET SESSION lock_wait_timeout = DEFAULT` around step `alter` of `m`, and retry the statement after error 1205 [This does not limit how long the migration holds a lock, and the timeout applies separately to each wait for a lock.]
 ";
     assert_eq!(all.concat(), expected);
 }

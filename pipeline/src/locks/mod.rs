@@ -54,7 +54,9 @@ pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
                 help: error
                     .message
                     .contains("cannot run inside a transaction")
-                    .then(|| "pass this statement alone to run it without one".to_owned()),
+                    .then(|| {
+                        "pass this statement alone to run it outside a transaction".to_owned()
+                    }),
                 ..Diagnostic::file(&*sql.path, error.full_message())
             };
             rejection(problem, &error)

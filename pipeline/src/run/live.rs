@@ -31,7 +31,7 @@ fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     let length = clock_advance(violation);
     (length > CONFIRMATION_MAX).then(|| {
         let length = rough_duration_text(length.as_millis() as u64);
-        format!("the run would take {length} of real time; shorter leases make it confirmable")
+        format!("the run would take {length} of real time; use shorter leases to confirm it")
     })
 }
 

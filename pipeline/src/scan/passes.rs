@@ -36,8 +36,9 @@ const WAITING_REQUESTS_MAX: usize = 64;
 // The reasons for which tests run again. Each completes "Running 3 tests again, in order to".
 const TO_RACE: &str = "record and race the requests";
 const TO_RACE_COPIES: &str = "race each distinct request against a copy of itself";
-const TO_RACE_PAIRS: &str = "add the remaining races, such as pairs of different requests";
-const TO_RACE_DEFERRED: &str = "add the remaining races of tests that change files, such as pairs";
+const TO_RACE_PAIRS: &str = "run the remaining races, such as those between two different requests";
+const TO_RACE_DEFERRED: &str = "run the races that were postponed because their tests change \
+    files, such as races between two different requests";
 const TO_RETRY: &str = "retry, in the usual order, tests that failed or behaved differently";
 const TO_REPEAT: &str = "repeat the races that had findings";
 const TO_CHECK_INDEX: &str = "check that no test has rows that violate a proposed unique index";

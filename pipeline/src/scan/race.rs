@@ -486,8 +486,8 @@ impl RaceAttempt<'_> {
         if found.violations().any(is_session_text) {
             let routes = spec.race.routes.join("` with `");
             context.note(format!(
-                "Not a finding: the page of `{routes}` can show an outdated session, as when a \
-                 flash message appears twice."
+                "Not a finding: the page of `{routes}` can show outdated data from the user's \
+                 session, as when a flash message appears twice."
             ));
         }
         self.add_occurrences(selected, &found, &notes, elapsed);

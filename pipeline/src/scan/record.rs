@@ -234,8 +234,8 @@ fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
             target_for(case, Some(target))
         }
         None if options.check.real_server == RealServer::Never => Err(Failure::Usage(
-            "--server records on a temporary server, which `--real-server never` rules out; use \
-             `--real-server auto`"
+            "--server records the application's requests on a temporary database server, which \
+             `--real-server never` rules out; use `--real-server auto`"
                 .into(),
         )),
         _ => temporary_target(case),

@@ -212,7 +212,8 @@ impl Results {
                 if let Coverage::Skipped(Reason::Machine { cause, .. }) = &mut probe.coverage {
                     cause.insert_str(
                         0,
-                        "when the request was tried at a limit or with other values, ",
+                        "when the request was tried at a limit (such as a quota) or with other \
+                         values (as from a second user), ",
                     );
                 }
                 report.races.push(probe);

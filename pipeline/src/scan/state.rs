@@ -404,7 +404,7 @@ impl States {
 }
 
 fn unreadable(error: String) -> String {
-    format!("the rows of the test cannot be read: {error}")
+    format!("the rows in the test's database cannot be read: {error}")
 }
 
 /// Returns the tables of a catalog that a script names.
@@ -438,7 +438,10 @@ fn read_schema(
                 if tables_in(&dump, target, catalog).len() == all.len() {
                     Ok(security.apply_to(&dump))
                 } else {
-                    Err("the test has not committed its tables".to_owned())
+                    Err(
+                        "the test has not committed the transaction that creates its tables"
+                            .to_owned(),
+                    )
                 }
             });
             let script = dump.or_else(|error| {

@@ -282,8 +282,9 @@ fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
         && let Some(client) = programs::clients(case, options).next()
     {
         return Some(format!(
-            "`{}` cannot run under virtual time here, which workers that never exit need; that \
-             requires Linux on x86-64 with ptrace, and ROWLOCK_SUPERVISOR must not be off",
+            "`{}` cannot run on a simulated clock on this system, and Rowlock needs one to check \
+             workers that never exit; a simulated clock requires Linux on x86-64 with ptrace, and \
+             ROWLOCK_SUPERVISOR must not be off",
             client.name
         ));
     }

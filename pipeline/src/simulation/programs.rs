@@ -207,8 +207,9 @@ fn search(
     if case.processes.iter().any(Process::is_single_server)
         && guarantees.any(|guarantee| *guarantee == Guarantee::Serializable)
     {
-        let message = "the built-in check `serializable` does not support a single server; state \
-                       a property with a query, or check separate replicas";
+        let message = "the built-in check `serializable` does not support a single server process \
+            that handles several requests; state a property with a query, or remove \
+            `--single-server` or `single_server` so that each request gets its own process";
         return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
     let load = || load(path, case, is_imported, options, &mut db, seeds);

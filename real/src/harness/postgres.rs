@@ -23,6 +23,9 @@ use crate::target::Target;
 /// queue would block later requests.
 const OBSERVER_LOCK_TIMEOUT: &str = "2s";
 
+const POOLER_NEEDS_TEMPORARY_SERVER: &str = "a connection pooler needs a temporary PostgreSQL \
+    server; unset ROWLOCK_POSTGRES_URL, and give no URL in `--on`";
+
 /// A query for the timeouts that a server, a database, a role or a URL has changed, in milliseconds.
 const CHANGED_TIMEOUTS: &str = "SELECT name, setting FROM pg_catalog.pg_settings \
      WHERE name LIKE '%timeout' AND setting <> boot_val";
@@ -334,9 +337,12 @@ impl PostgresHarness {
     }
 
     fn observer(&mut self) -> Result<&mut PostgresConn, HarnessError> {
-        self.observer
-            .as_mut()
-            .ok_or_else(|| harness_error("the harness has no database yet: reset it first"))
+        self.observer.as_mut().ok_or_else(|| {
+            harness_error(
+                "the database was used before it had been set up; this \
+                is a bug in Rowlock, so please report it",
+            )
+        })
     }
 
     pub(super) async fn connect(
@@ -410,10 +416,7 @@ impl PostgresHarness {
     /// Routes sessions opened later through a pooler with `size` server connections.
     pub(super) fn set_pool_size(&mut self, size: u8) -> Result<(), HarnessError> {
         if size > 0 && !matches!(self.ownership, Ownership::Server { .. }) {
-            return Err(harness_error(
-                "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL, \
-                 and give no URL in `--on`",
-            ));
+            return Err(harness_error(POOLER_NEEDS_TEMPORARY_SERVER));
         }
         self.pool_size = size;
         Ok(())
@@ -439,10 +442,7 @@ impl PostgresHarness {
 
     async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), HarnessError> {
         let Ownership::Server { server, .. } = &self.ownership else {
-            return Err(harness_error(
-                "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL, \
-                 and give no URL in `--on`",
-            ));
+            return Err(harness_error(POOLER_NEEDS_TEMPORARY_SERVER));
         };
         let mut prepare = if self.selects_victims() {
             format!("SET deadlock_timeout = {}", self.timeouts.other.as_millis())

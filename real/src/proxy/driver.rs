@@ -534,8 +534,8 @@ impl ProgramDriver {
             .flat_map(Instance::unscheduled_services);
         if let Some(address) = services.next() {
             histories.doubt_with(format!(
-                "{} used a service that Rowlock does not schedule: {address}; if it cannot affect \
-                 the result, name it in `--trust-service` or `trust_services`",
+                "{} used a service whose calls Rowlock cannot reorder: {address}; if it cannot \
+                 affect the result, name it in `--trust-service` or `trust_services`",
                 self.label
             ));
         }

@@ -243,7 +243,8 @@ pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
     let with_remarks = files.filter(|file| !hidden_remarks(&file.cases).is_empty());
     if let count @ 1.. = with_remarks.count() {
         let text = format!(
-            "note: notes or plan warnings apply to {}; to see them, use -v or check a single file",
+            "note: notes or query plan warnings apply to {}; to see them, use -v or check a \
+             single file",
             pluralize(count as u64, "file")
         );
         add(&text, options.palette.warn);

@@ -177,7 +177,8 @@ fn row_lock_remark(
         && before.request(id).is_none()
         && tuple_lock(before, id).is_none()
     {
-        let rule = ": a request joins the queue only if it conflicts with a holder of the row.";
+        let rule = ": a session joins the queue for a row only if it needs a lock that conflicts \
+            with one held on that row.";
         let id = who(trace, id);
         let overtaken = who(trace, overtaken);
         remarks.push(phrase![id, " went ahead of ", overtaken, rule]);

@@ -54,7 +54,7 @@ fn a_reader_bypasses_the_tuple_lock_queue() {
     expect![[r#"
         D now holds `For Share` on the row `t (0,1)`.
         The `xmax` of `t (0,1)` is a multixact with A and D.
-        D went ahead of B: a request joins the queue only if it conflicts with a holder of the row.
+        D went ahead of B: a session joins the queue for a row only if it needs a lock that conflicts with one held on that row.
         B is first in line for `t (0,1)`: it holds the tuple lock and waits for the transaction of A to end.
         C queues behind B for the tuple lock on `t (0,1)`, which it needs before it can wait for the row itself.
     "#]]

@@ -136,7 +136,8 @@ pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
              already waiting can still be a deadlock victim."
         }
         Change::LockTimeout { .. } => {
-            "This does not limit how long the migration holds a lock, and the limit applies to each wait."
+            "This does not limit how long the migration holds a lock, and the timeout applies \
+             separately to each wait for a lock."
         }
         _ => return None,
     })
@@ -249,9 +250,9 @@ pub(super) fn need(
         MigrationNeed::BuildWithoutWrites => (
             "keep writers out",
             format!("of {table} during {last}, with LOCK=SHARED"),
-            "An online build fails on a row that violates a constraint only for a moment, as an upsert \
-             does on MySQL before it finds its duplicate. If the row remains, first deploy code that no \
-             longer writes such rows."
+            "An online ALTER TABLE fails even if a concurrent write violates a constraint only \
+             for a moment, as an upsert does on MySQL before it finds the existing row. If the \
+             violating row stays in the table, first deploy code that no longer writes such rows."
                 .to_owned(),
         ),
         MigrationNeed::StopRejectedWrites => stop_writes(

@@ -316,7 +316,8 @@ impl Fixes {
                 "a unique index could reject a request that inserts without this check"
             }
             Some(Objection::UnknownRows) => {
-                "the rows of some tests are unknown, and might violate a unique index"
+                "the scan did not record the rows of some tests, and those rows might violate a \
+                 unique index"
             }
             None if self.is_postponed => {
                 "the scan ended before it tried fixes for this race; repeat this race alone to try them"

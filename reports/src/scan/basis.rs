@@ -159,8 +159,8 @@ impl Basis {
             };
             sentences.push(format!(
                 "At a limit of the application, such as a quota: after {earlier}, two more \
-                 {outcome}. To get there, the scan added the changes of {earlier} to the rows of \
-                 the test."
+                 {outcome}. To reach the limit, the scan changed the test's data as {earlier} \
+                 would."
             ));
         }
         match &self.opponent {

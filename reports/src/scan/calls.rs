@@ -30,7 +30,7 @@ fn ending(answer: &str) -> [&'static str; 2] {
         "204" => ["finishes", "finish"],
         "400" => ["raises an exception", "raise an exception"],
         MISSING_ROW => [
-            "cannot start, since the row of an argument is gone",
+            "cannot start, since a row that it takes as an argument no longer exists",
             "cannot start",
         ],
         "503" => ["asks to be retried", "ask to be retried"],

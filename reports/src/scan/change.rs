@@ -85,7 +85,7 @@ impl ChangeReport {
             ),
             ("test files", &self.tests),
             (
-                "dependencies (the base runs with the same packages)",
+                "dependencies (the base commit also runs with the packages installed now)",
                 &self.dependencies,
             ),
             (
@@ -109,8 +109,9 @@ impl ChangeReport {
             let text = format!("On the base, {problem}");
             lines.extend(text.lines().map(str::to_owned));
             if !self.follows_functions {
-                let remedy = "    remedy: if the application has to be built, do that in --setup-command or \
-                              --server, because the copy of the base lacks the directories that Git ignores";
+                let remedy = "    remedy: if the application has to be built, do that in \
+                    --setup-command or --server, because Rowlock's copy of the base commit lacks \
+                    the directories that Git ignores";
                 lines.push(remedy.to_owned());
             }
         }
@@ -150,9 +151,11 @@ impl ChangeReport {
         if !self.changes_application {
             "the code of the application has not changed"
         } else if self.follows_functions {
-            "no request of the tests that writes runs a changed function, or differs from the base in its SQL or its tables"
+            "of the tests' requests that write to the database, none runs a changed function, or \
+             differs from the base commit in its SQL or its tables"
         } else {
-            "no request of the tests that writes differs from the base in its SQL or its tables"
+            "of the tests' requests that write to the database, none differs from the base commit \
+             in its SQL or its tables"
         }
     }
 }

@@ -109,7 +109,10 @@ impl Reason {
                 before a race), and sign cookies and tokens with a fixed secret"
                 .to_owned(),
             Reason::Simulator(_) => {
-                format!("race on a real server, by installing one or naming it with --{prefix}on")
+                format!(
+                    "run the scan on a real database server: install one, or name one with \
+                    --{prefix}on"
+                )
             }
             Reason::Unfinished(_) => {
                 "if the search reached a limit, check these requests with `rowlock run`, whose \

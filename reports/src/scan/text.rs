@@ -246,8 +246,8 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         lines.extend(text.lines().map(str::to_owned));
     }
     if scan.requests == 0 && scan.calls > 0 {
-        let text = "Only direct calls were recorded: no passing test sent a request through a \
-                    supported test client.";
+        let text = "Only direct calls of functions were recorded: no passing test sent a request \
+            through a supported test client.";
         lines.push(text.to_owned());
     }
     if !scan.failed_routes.is_empty() {
@@ -296,7 +296,8 @@ fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
     let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
     let functions = if scan.calls > 0 { " and functions" } else { "" };
     let title = format!(
-        "Affected routes{functions} (paired only with requests of the tests that send them)"
+        "Routes{functions} affected by the change (not raced against requests that only \
+         unaffected tests send)"
     );
     titled_list(&title, &routes, is_verbose)
 }

@@ -89,7 +89,8 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     {
         return Err(Problem::new(
             line,
-            "`matters` has a number that is greater than the number of events",
+            "the `matters` line lists an event number that is greater than the number of events \
+             in this file",
         ));
     }
     Ok(file)
@@ -450,7 +451,7 @@ fn relevant_events(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, ParseMessage> 
         let ascending = numbers.last().is_none_or(|last| last + 1 < number);
         if number == 0 || !ascending {
             cursor.at = at;
-            return Err("event numbers must start at 1 and be in ascending order".into());
+            return Err("event numbers must be at least 1 and in ascending order".into());
         }
         numbers.push(number - 1);
         if !cursor.take(", ") {

@@ -192,7 +192,8 @@ impl Stop {
                  attempts, or sleep between them",
             )
             .notes([Note::hint(
-                "if it is a heartbeat that catches up on missed ticks, shorten the pauses with ",
+                "if the loop is a heartbeat that catches up on missed ticks, shorten the pauses \
+                 with ",
             )
             .setting(Setting::MaxDelay, "")]),
             Stop::Polls(count) => Cutoff::new(&format!(
@@ -202,7 +203,10 @@ impl Stop {
             Stop::NeverExits => Cutoff::keeps_polling(name),
             Stop::TooLong(count) => Cutoff::new(&format!("`{name}` sent {count} requests"))
                 .hint(MUST_EXIT)
-                .hint("if workers can take a job from each other forever, limit its attempts"),
+                .hint(
+                    "if workers can take a job from each other forever, limit the attempts per \
+                    job",
+                ),
             Stop::Denied(denial) => supervision::describe_denial(name, denial),
             Stop::FileLock => Cutoff::new(&format!(
                 "`{name}` uses a file lock, which Rowlock does not schedule"
@@ -232,8 +236,9 @@ impl Stop {
             .hint(&format!("one run {first}"))
             .hint(&format!("another run {second}"))
             .hint(
-                "only UUIDs and timestamps may differ; seed random numbers, and do not send \
-                 process IDs or measured durations, or let threads race for connections",
+                "only UUIDs and timestamps may differ between runs; seed random numbers, do not \
+                 send process IDs or measured durations, and do not let threads race for \
+                 connections",
             ),
             Stop::Unsupported(sql, error) => Cutoff::new(&format!(
                 "`{name}` uses the protocol in a way that is {}",
@@ -394,11 +399,12 @@ impl ExternalProgram for SharedRecording {
             ),
             (
                 !has_reported_failure && recording.steps().any(has_failed),
-                "exited unsuccessfully in some runs, which was accepted",
+                "exited unsuccessfully in some runs, which did not count as a violation",
             ),
             (
                 !has_reported_failure && responses.any(|response| response.failure().is_some()),
-                "gave a server error or no response in some runs, which was accepted",
+                "gave a server error or no response in some runs, which did not count as a \
+                 violation",
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),

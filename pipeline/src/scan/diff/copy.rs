@@ -232,8 +232,9 @@ impl<'a> BaseCopy<'a> {
         // Writing through a link could change the user's own files.
         if parents().any(Path::is_symlink) {
             return Err(io::Error::other(
-                "this changed file lies in a virtual environment or behind a symbolic link, so its \
-                 change cannot be undone in the copy",
+                "this changed file lies in a virtual environment or behind a symbolic link, so \
+                 its change cannot be undone in the temporary copy of the project, where the base \
+                 commit is tested",
             ));
         }
         match path.symlink_metadata() {

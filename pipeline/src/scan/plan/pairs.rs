@@ -444,9 +444,9 @@ impl Pairs {
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(
-                "Not paired with the requests of later tests: {}, because the scan keeps at most \
-                 {KEPT_ALIKE_MAX} similar requests for that purpose, and {KEPT_MAX} in all. To \
-                 pair them, scan fewer tests or routes at a time.",
+                "Not raced against the requests of later tests: {}, because the scan keeps at \
+                 most {KEPT_ALIKE_MAX} similar requests for that purpose, and {KEPT_MAX} in all. \
+                 To race them, scan fewer tests or routes at a time.",
                 pluralize(self.dropped, "request")
             )
         });

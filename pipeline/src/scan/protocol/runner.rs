@@ -211,8 +211,9 @@ impl Suite for Runner<'_> {
             let end = self.repeat(&first.invocation, &host).map_err(failed)?;
             if let Some(file) = end.foreign_import {
                 return Err(Failure::Usage(format!(
-                    "--since cannot run the base, because its tests import {file} from the working \
-                     directory. Let them find that file by a path that is relative to their own"
+                    "--since cannot run the base commit, because its tests import {file} from the \
+                     working directory instead of Rowlock's copy of that commit. Make the tests \
+                     find that file by a path relative to the test file"
                 )));
             }
             end.problem

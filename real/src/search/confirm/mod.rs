@@ -388,8 +388,8 @@ fn describe_acceptance(oracle: Option<&Oracle>) -> String {
     let reason = "the processes can have the same outcome when they run one after another";
     match oracle.and_then(Oracle::time_tolerance_seconds) {
         Some(seconds) => format!(
-            "{reason}, but the server cannot show a difference in times of less than about \
-             {seconds:.0} s"
+            "{reason}, but on a real server, timestamps count as equal if they differ by less \
+             than about {seconds:.0} s"
         ),
         None => reason.to_owned(),
     }
@@ -759,8 +759,9 @@ impl Follower<'_, '_> {
                 if duration > MAX_ADVANCE {
                     let seconds = duration.as_secs();
                     let reason = format!(
-                        "the counterexample advances the clock by {seconds} s, which is too \
-                         long to wait on a real server; shorter durations make it confirmable"
+                        "the counterexample advances the clock by {seconds} s, which is too long \
+                         to wait on a real server; use shorter leases, sleeps or timeouts to \
+                         confirm it"
                     );
                     return Err(Halt::Limit(reason));
                 }

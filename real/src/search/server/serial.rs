@@ -222,7 +222,8 @@ impl Execution<'_> {
             }
             Some(Departure::NoWrite) => {
                 return Err(Halt::departed(format!(
-                    "{title} wrote in the test, but committed nothing when it was sent again"
+                    "{title} wrote to the database in the test, but committed nothing when it was \
+                     sent again"
                 )));
             }
             Some(Departure::Status) => {}

@@ -111,7 +111,10 @@ impl Database {
 fn unloadable(error: DbError) -> Halt {
     match error.class {
         ErrorClass::ConnectionLost => Halt::server("cannot load the rows")(error),
-        _ => Halt::invalid(format!("the rows of the test cannot be loaded: {error}")),
+        _ => Halt::invalid(format!(
+            "the rows copied from the test's database cannot be loaded: \
+            {error}"
+        )),
     }
 }
 

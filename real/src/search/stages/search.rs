@@ -247,8 +247,8 @@ impl<'a> Search<'a> {
         });
         (is_translated && is_new).then(|| {
             format!(
-                "the tests use another kind of database than the one on which the requests \
-                 were raced, where {invalid_sql}"
+                "the requests were raced on a different kind of database than the tests use, and \
+                 during the race {invalid_sql}"
             )
         })
     }

@@ -33,7 +33,7 @@ impl Recording {
                 let sql = abbreviate(sql_of(self.request_of(*parent, *session)));
                 format!("{kind} `{sql}`")
             }
-            Input::Start => "its seed or the time of its start".to_owned(),
+            Input::Start => "another random seed or start time".to_owned(),
             Input::Timer => "the time at which it wakes up".to_owned(),
             Input::Notification(..) => "the time at which it is notified".to_owned(),
             Input::Request(title) => format!("the time at which {title} arrives"),
@@ -64,7 +64,7 @@ impl Recording {
         let note = |(cause, count)| {
             let name = &self.name;
             Note::hint(format!(
-                "{count} of the {total} reruns of `{name}` were for {cause}"
+                "{count} of the {total} reruns of `{name}` were needed to explore {cause}"
             ))
         };
         causes.into_iter().take(BRANCHES_SHOWN).map(note).collect()

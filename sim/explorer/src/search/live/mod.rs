@@ -180,8 +180,8 @@ impl<'a> SeriesRun<'a> {
         let mut notes = Vec::from_iter(self.programs().flat_map(LiveProgram::notes));
         notes.extend(tally.discarded.as_ref().map(|property| {
             let text = format!(
-                "some episodes were not counted: they violated `{property}`, but possibly only \
-                 because Rowlock had delayed the workers' timers by more than "
+                "some random runs (episodes) were not counted: they violated `{property}`, but \
+                 possibly only because Rowlock had delayed the workers' timers by more than "
             );
             Note::assumption(text).setting(
                 Setting::MaxDelay,
@@ -230,7 +230,9 @@ impl<'a> SeriesRun<'a> {
             (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
                 None if 2 * tally.counts.episodes < u64::from(series.episodes) => Verdict::stopped(
-                    "most episodes were not counted, because they exceeded the maximum delay",
+                    "most random runs (episodes) were not counted, because Rowlock had delayed \
+                     the workers' timers by more than the maximum delay; raise `--max-delay` or \
+                     `max_delay`",
                 ),
                 None => Verdict::Incomplete(IncompleteReason::Episodes {
                     count: tally.counts.episodes,
@@ -378,7 +380,9 @@ impl<'a> SeriesRun<'a> {
                     .to_owned(),
             ),
             Ok(Outcome::TooLong) => stopped(format!(
-                "an episode did not end within the depth limit of {} steps",
+                "a random run of the workers did not end within the depth limit of {} steps; \
+                 check whether a worker retries without end or polls without sleeping, or else \
+                 raise `--max-depth`",
                 self.limits.depth
             )),
             Err(PathAbort::Violation { property, .. }) if self.deployment.exceeds_bounds => {

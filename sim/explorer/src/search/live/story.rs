@@ -141,11 +141,14 @@ pub(super) fn tell(
         let fault = describe(global, &injected, failure.end_micros);
         text += &if !earlier.is_empty() {
             let count = injected_faults.len();
-            format!("this run has {count} faults, which may not matter; in the last, {fault}")
+            format!(
+                "Rowlock injected {count} faults into this run, although the violation may \
+                not depend on them; in the last one, {fault}"
+            )
         } else if failure.needs_fault {
             format!("in this run {fault}")
         } else {
-            format!("in this run {fault}, which may not matter")
+            format!("in this run {fault}, although the violation may not depend on that")
         };
     } else {
         text += "this run has no fault";
