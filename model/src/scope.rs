@@ -312,7 +312,8 @@ impl Scope {
             });
             let sleeps = counted(bounds.sleeps, "sleep", "sleeps");
             clauses.push(format!(
-                "a process waits for the others after {sleeps} without a write"
+                "after {sleeps} without writing to the database, a process is held back until no \
+                 other process can continue"
             ));
         }
         if self.stops_when_idle {

@@ -16,8 +16,7 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
         )],
         PlanChoice::Cached(sql) => vec![
             format!(
-                "{}: once PostgreSQL has cached this statement on a connection, it locks the \
-                 tables in a different order than on the first execution",
+                "{}: once a connection has cached this statement, it locks tables in another order",
                 plan.name()
             ),
             format!("statement: {}", one_line(sql)),

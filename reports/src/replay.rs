@@ -197,8 +197,7 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
     }
     line.push_str(&plans::continuation(&plans::describe(&report.replay.plans)));
     if report.summary() == Summary::PlanNotForced {
-        let note = "note: Rowlock could not make the server use this query plan, so the server \
-            was free to choose another";
+        let note = "note: Rowlock could not force this query plan, so the server was free to choose another";
         line.push_str(&plans::continuation(&[note.to_owned()]));
     }
     line

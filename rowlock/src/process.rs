@@ -114,10 +114,7 @@ where
     F: FnOnce(Database, V) -> R + Function<R, Kind>,
 {
     let unfit = |error| {
-        format!(
-            "the value given to `client_with` cannot be passed to its closure \
-        as JSON: {error}"
-        )
+        format!("the value given to `client_with` cannot be passed to its closure as JSON: {error}")
     };
     let json = serde_json::to_string(value).map_err(unfit)?;
     // For example, a float that is not a number is written as `null`, and cannot be read again.

@@ -44,7 +44,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let selection = Selection::new(&args.selection);
     if selection.has_note {
         let message = "the argument `note` selects the races in libraries, which never fail a \
-            scan and need not be accepted; leave it out";
+            scan and need not be accepted";
         return Err(Failure::Usage(message.to_owned()));
     }
     let (report, project) = selection.read()?;

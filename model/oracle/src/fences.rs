@@ -22,8 +22,8 @@ fn has_failed_guard(outcome: &Outcome, table: &str, cell: &Cell) -> bool {
     summaries.any(|summary| summary.has_failed_guard(table, &cell.column))
 }
 
-/// Returns the highest value to which any of the `serial` runs has increased the column that `cell`
-/// belongs to. Returns `None` if none of them increases that column.
+/// Returns the cell with the highest value to which any of the `serial` runs has increased the
+/// column that `cell` belongs to. Returns `None` if none of them increases that column.
 fn highest<'a>(serial: &'a [Sample], cell: &Cell) -> Option<&'a Cell> {
     let values = |sample: &'a Sample, sign: i32| {
         let rows = sample.lines_from(Source::Row);

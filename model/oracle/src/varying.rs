@@ -30,8 +30,8 @@ static PIECE: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Returns `first` with the placeholder [`VARIES`] wherever `second` differs from it. If both texts
-/// are JSON, so is the result. Otherwise they are compared line by line, and a line that is JSON in
-/// both remains JSON.
+/// are JSON objects or arrays, so is the result. Otherwise they are compared line by line, and a
+/// line that is JSON in both remains JSON.
 pub fn mask(first: &Arc<str>, second: &str) -> Arc<str> {
     if **first == *second {
         return Arc::clone(first);

@@ -209,7 +209,8 @@ impl<'a> Deriver<'a> {
     /// Builds a candidate fix with `rule`. The first of `spans` to which the rule applies
     /// determines the change. That change is then also made in every element of `spans` and
     /// `rivals` (the reads and writes of the other process) for which the rule derives the same
-    /// change. Returns `None` if the rule applies to none of `spans`.
+    /// change, as `common_change` defines it. Returns `None` if the rule applies to none of
+    /// `spans`.
     fn apply(&self, rule: Rule<'a>, spans: &[Span<'a>], rivals: &[Span<'a>]) -> Option<Candidate> {
         let (mut change, _) = spans.iter().find_map(|span| rule(self, *span))?;
         let all = spans.iter().chain(rivals);

@@ -332,8 +332,8 @@ impl<'a> Planner<'a> {
         is_wanted.then_some(spec)
     }
 
-    /// Returns the searches for races just before a limit such as a quota or against a copy of a
-    /// request with other values (*probes*) that have been planned since the last call.
+    /// Returns the *probes* that have been planned since the last call. A probe searches for races
+    /// just before a limit such as a quota, or against a copy of a request with other values.
     pub(super) fn take_probes(&mut self) -> Vec<ProbeSpec> {
         std::mem::take(&mut self.probes)
     }

@@ -16,8 +16,10 @@ use super::workers::Sources;
 pub(super) const NOT_PROBED: &str =
     "Not raced at a limit (such as a quota) or with other values (as from a second user)";
 
-/// Why the scan could not look for the races of a request at a limit, such as a quota, or against a
-/// copy with other values.
+/// Why the scan could not try two additional kinds of race for a request. One starts just below a
+/// limit of the application, such as a quota with room for only one more request. The other
+/// simulates a second user, with a copy of the request that stores different strings, such as
+/// another email address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Gap {
     OutOfTime,

@@ -250,7 +250,7 @@ pub(super) fn need(
         MigrationNeed::BuildWithoutWrites => (
             "keep writers out",
             format!("of {table} during {last}, with LOCK=SHARED"),
-            "An online ALTER TABLE fails even if a concurrent write violates a constraint only \
+            "An online schema change fails even if a concurrent write violates a constraint only \
              for a moment, as an upsert does on MySQL before it finds the existing row. If the \
              violating row stays in the table, first deploy code that no longer writes such rows."
                 .to_owned(),

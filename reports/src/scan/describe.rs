@@ -270,8 +270,9 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
              with more time may find them.",
         ),
         (finding.level() == Level::Error && assumes_caller).then_some(
-            "This can happen in the function unless its caller holds a lock. The scan called it without \
-             one. Any query shown at its `def` is the one with which the scan loaded the arguments.",
+            "The function has this race unless its caller holds a lock. The scan called it \
+             directly, without a lock. If a query is shown at the function's `def` line, the scan \
+             itself sent that query to fetch the database objects that it passed as arguments.",
         ),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];

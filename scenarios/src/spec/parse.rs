@@ -416,7 +416,10 @@ fn resolve(spec: &Spec, unresolved: Vec<UnresolvedEntry>) -> Result<Permutation,
                 if other.session == step.session {
                     return Err(Problem::new(
                         span.clone(),
-                        format!("a marker cannot refer to `{name}`, which is in the same session"),
+                        format!(
+                            "a step cannot wait for `{name}`, which is in the same session; in the \
+                             parentheses, name a step of another session"
+                        ),
                     ));
                 }
                 if !unresolved.iter().any(|entry| entry.name.0 == name) {

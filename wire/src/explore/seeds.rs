@@ -328,7 +328,9 @@ pub(super) fn instance_number(host: &SimHost, program: &str) -> u64 {
     suffix.and_then(|suffix| suffix.parse().ok()).unwrap_or(1)
 }
 
-/// Lets the explorer choose the seed of an instance, if it has a choice, and returns its number.
+/// Lets the explorer choose the random seed for one running copy of a program. Returns the number
+/// of the chosen seed, which [`ProgramSeeds::nth`] converts to the seed itself, or `None` if the
+/// program's seeds are fixed.
 pub(super) async fn choose(recording: &RefCell<Recording>, host: &SimHost) -> Option<u64> {
     let seeds = recording.borrow().seeds.clone();
     seeds.most_options()?;

@@ -67,10 +67,8 @@ impl Denials {
             return cutoff;
         }
         let addresses = Vec::from_iter(log.unscheduled.iter().cloned()).join(", ");
-        let reason = format!(
-            "`{name}` used a service whose calls Rowlock cannot reorder: \
-            {addresses}"
-        );
+        let reason =
+            format!("`{name}` used a service whose calls Rowlock cannot reorder: {addresses}");
         let scheduled = "only plain HTTP calls to a loopback address are explored; for those, ";
         Some(
             Cutoff::new(&reason).notes([
@@ -134,7 +132,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let limits = recording.time.seconds.iter();
     let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
     let untried = format!(
-        "was checked with pauses of only some lengths, although its behavior depends on the \
+        "was checked with pauses of only some lengths, although its behavior may depend on the \
          length, so a race that needs a pause of another length may have been missed; the pauses \
          that were tried ended after {}a deadline, a step of another process or the longest \
          allowed delay",

@@ -120,11 +120,11 @@ pub enum RunPhase {
     Plan,
     /// Storing the plan where others can inspect it ([`Workspace::publish`]).
     Publish,
-    /// Releasing the write guard's advisory lock.
+    /// Comparing the checksum of the stored plan with that of the plan to be written.
     Verify,
     /// Writing the plan's operations, or checking between them that the lock is still held.
     Apply,
-    /// Releasing the guard.
+    /// Releasing the write guard's advisory lock.
     Release,
     /// Storing the final report in the journal, or recording there that the run succeeded.
     Record,

@@ -965,8 +965,8 @@ impl Follower<'_, '_> {
     }
 
     /// Arranges for the statement on the connection `at` to pause at the point that the event
-    /// `number` names, if any. In `Mode::Racing`, the statement instead runs concurrently with the
-    /// next event.
+    /// `number` names, if any. In `Mode::Racing`, a statement with such a point instead runs
+    /// concurrently with the next event.
     fn prepare_pause(&mut self, number: usize, at: usize) -> Result<(), Halt> {
         let point = self.events[number].preemption_point();
         match self.mode {

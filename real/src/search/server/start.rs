@@ -112,8 +112,7 @@ fn unloadable(error: DbError) -> Halt {
     match error.class {
         ErrorClass::ConnectionLost => Halt::server("cannot load the rows")(error),
         _ => Halt::invalid(format!(
-            "the rows copied from the test's database cannot be loaded: \
-            {error}"
+            "the rows copied from the test's database cannot be loaded: {error}"
         )),
     }
 }

@@ -248,7 +248,7 @@ impl<'a> Search<'a> {
         (is_translated && is_new).then(|| {
             format!(
                 "the requests were raced on a different kind of database than the tests use, and \
-                 during the race {invalid_sql}"
+                 there {invalid_sql}"
             )
         })
     }

@@ -716,7 +716,9 @@ impl Reducer {
         (entry.choice, id.map(|id| self.footprints.get(id).clone()))
     }
 
-    /// Pushes an entry of another thread onto the stack of sleep sets.
+    /// Adds a choice that another search thread has [exported](Self::export) to this thread's stack
+    /// of sleep sets. A sleep set holds the choices that the search skips in a state, because an
+    /// equivalent order of steps is explored elsewhere.
     pub(crate) fn import(&mut self, (choice, footprint): PortableSleepEntry) {
         let footprint = footprint.map_or(FootprintId::EVERYTHING, |f| self.footprints.intern(&f));
         self.sleep_stack.push(SleepEntry { choice, footprint });

@@ -435,7 +435,10 @@ thread_local! {
     static MAILBOX: RefCell<Option<Box<Mailbox>>> = const { RefCell::new(None) };
 }
 
-/// Installs a mailbox for the duration of a poll, and returns the previous one.
+/// Sets this thread's current mailbox, and returns the previous one. A mailbox holds the requests
+/// that a simulated process makes to the explorer, such as SQL statements, and their responses. The
+/// executor installs it before polling the futures of that process, and takes it back afterward by
+/// passing `None`.
 pub(super) fn install(mailbox: Option<Box<Mailbox>>) -> Option<Box<Mailbox>> {
     MAILBOX.with(|cell| cell.replace(mailbox))
 }

@@ -8,8 +8,8 @@ const NAMING: [&str; 3] = ["name", "id", "property"];
 const HOLDING: [&str; 2] = ["value", "content"];
 
 /// Adds the secrets in the attributes of an HTML page to `secrets`. A secret is recognized by the
-/// name of its attribute, as with `data-csrf-token`, or by the name of its field, as with `<input
-/// name="csrf" value="...">`.
+/// name of its attribute, as with `data-csrf-token`, or by the name of its field, as with
+/// `<input name="csrf" value="...">`.
 pub(super) fn add_attributes(secrets: &mut Secrets, mut page: &str) {
     while let Some((_, tag)) = page.split_once('<') {
         let (attributes, rest) = attributes(tag);

@@ -22,7 +22,7 @@ use crate::explore::{ProgramLimits, Stop, http};
 
 /// The numbers of the random seeds for checking that a program behaves the same with any seed. Each
 /// history is recorded with two runs. If it is to apply to all instances, the first run has seed 1,
-/// and the second cycles through these.
+/// and the second usually has one of these; see `next_companion`.
 const COMPANIONS: Range<u64> = 64..100;
 
 /// The numbers of the random seeds that are reserved for repeating a recorded history, to see

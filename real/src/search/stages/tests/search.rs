@@ -336,8 +336,8 @@ fn new_invalid_sql_on_another_database_is_neither_a_finding_nor_holds() {
     };
     assert_eq!(
         why_incomplete(&search(true, "42601").verdict),
-        "the requests were raced on a different kind of database than the tests use, and during \
-         the race a function is missing"
+        "the requests were raced on a different kind of database than the tests use, and there \
+         a function is missing"
     );
     assert_eq!(reported(&search(true, "42883")), ["lost x, line 1"]);
     assert_eq!(reported(&search(false, "42601")), ["lost x, line 1"]);

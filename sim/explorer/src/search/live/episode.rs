@@ -121,9 +121,9 @@ pub(super) struct Deployment {
     /// distant time in few steps. A violation after that is not reported, because the lateness may
     /// have caused it.
     pub(super) exceeds_bounds: bool,
-    /// For how long the last episode watched the idle workers before it ended, in microseconds: the
-    /// time from its last job, event or fault to the first timer that it did not wait for. It is
-    /// `None` if no timer was left.
+    /// For how long the workers are known to stay idle at the end of the last episode, in
+    /// microseconds: the time from its last job, event or fault to the first timer that it did not
+    /// wait for. It is `None` if no timer was left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
     inserts: InsertTracker,

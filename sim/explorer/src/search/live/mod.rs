@@ -232,7 +232,7 @@ impl<'a> SeriesRun<'a> {
                 None if 2 * tally.counts.episodes < u64::from(series.episodes) => Verdict::stopped(
                     "most random runs (episodes) were not counted, because Rowlock had delayed \
                      the workers' timers by more than the maximum delay; raise `--max-delay` or \
-                     `max_delay`",
+                     `max_delay`, and allow at least one delay",
                 ),
                 None => Verdict::Incomplete(IncompleteReason::Episodes {
                     count: tally.counts.episodes,
