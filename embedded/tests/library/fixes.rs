@@ -218,6 +218,7 @@ fn advice(database: &str, check: &str, steps: &str) -> String {
 }
 
 const NO_RACE: &str = "guarantees = ['no race', 'no deadlock']";
+const BOTH_COUNT: &str = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM team WHERE size = 1' }]";
 const INCREMENT: &str = "{ name = 'read', sql = 'SELECT size FROM team WHERE id = 1' },
     { name = 'write', sql = 'UPDATE team SET size = :read.size + 1 WHERE id = 1' }";
 
@@ -236,9 +237,8 @@ fn a_lost_update_gets_a_lock_and_a_transaction_if_it_has_none() {
 
 #[test]
 fn sqlite_gets_an_immediate_transaction_and_a_timeout() {
-    let sum = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM team WHERE size = 1' }]";
     assert_eq!(
-        advice("sqlite", sum, INCREMENT),
+        advice("sqlite", BOTH_COUNT, INCREMENT),
         "fix: send BEGIN IMMEDIATE before step `read` of `w`, in one transaction with the statements \
          after it, and `PRAGMA busy_timeout = 5000` on every connection"
     );
@@ -305,7 +305,7 @@ fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_insert_follow
             {{ sql = 'UPDATE team SET size = :r.size + 1 WHERE id = :r.id' }},
             {{ sql = '{last}' }}, {{ sql = 'COMMIT' }}"
         );
-        advice(database, NO_RACE, &steps)
+        advice(database, BOTH_COUNT, &steps)
     };
     let insert = "INSERT INTO team VALUES (10 + :process.index, 9)";
     let fix = "fix: add FOR UPDATE to step `r` of `w`";
@@ -337,13 +337,14 @@ fn both_sides_are_locked_if_only_one_of_them_locks_a_range() {
 fn a_lock_on_a_row_that_was_found_by_a_whole_composite_key_is_no_range_lock() {
     let stock = "CREATE TABLE stock (shop int, item int, n int, PRIMARY KEY (shop, item));
         INSERT INTO stock VALUES (1, 2, 0)";
+    let both_count = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM stock WHERE n = 1' }]";
     for (condition, label) in [("shop = 1 AND item = 2", "fix"), ("shop = 1", "remedy")] {
         let steps = format!(
             "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT n FROM stock WHERE {condition}' }},
             {{ sql = 'UPDATE stock SET n = :r.n + 1 WHERE shop = 1 AND item = 2' }},
             {{ sql = 'INSERT INTO stock VALUES (5, :process.index, 0)' }}, {{ sql = 'COMMIT' }}"
         );
-        let found = words(&fixes_with("mysql", stock, NO_RACE, &steps));
+        let found = words(&fixes_with("mysql", stock, both_count, &steps));
         let expected = format!("{label}: add FOR UPDATE");
         assert!(found.starts_with(&expected), "{found}");
     }
