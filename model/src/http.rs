@@ -138,3 +138,10 @@ impl fmt::Display for Response {
         }
     }
 }
+
+/// Returns whether a request's title, or its method, denotes a *direct call*: a function of the
+/// application that a test calls without HTTP. A scan represents such a call as a request with the
+/// method `call`, and encodes how the function ended as an HTTP status.
+pub fn is_call(title: &str) -> bool {
+    title.split(' ').next() == Some("call")
+}

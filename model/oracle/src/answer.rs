@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use regex::Regex;
-use rowlock_model::http::Response;
+use rowlock_model::http::{Response, is_call};
 use rowlock_model::{DbError, ErrorClass};
 
 use crate::lines::looks_generated;
@@ -115,13 +115,6 @@ pub(crate) fn route(path: &str) -> String {
     };
     let masked = path.split('/').map(|s| if is_key(s) { "*" } else { s });
     Vec::from_iter(masked).join("/")
-}
-
-/// Returns whether a request's title, or its method, denotes a *direct call*: a function of the
-/// application that a test calls without HTTP. A scan represents such a call as a request with the
-/// method `call`, and encodes how the function ended as an HTTP status.
-pub fn is_call(title: &str) -> bool {
-    title.split(' ').next() == Some("call")
 }
 
 /// Returns the [summary](Answer::text) for a script that has not handled the error with this code.

@@ -77,7 +77,7 @@ use std::sync::Arc;
 use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
-pub use answer::{Answer, AnswerKind, is_call};
+pub use answer::{Answer, AnswerKind};
 pub use contrast::Contrast;
 pub use failure::{SerialFailure, output_tail};
 pub use ignore::{CACHE_TABLE, Exemption, compared_columns, is_session_table, reads_session};

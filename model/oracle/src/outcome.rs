@@ -4,6 +4,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use rowlock_model::http::is_call;
+
 use crate::lines::{Line, Source};
 use crate::{Answer, AnswerKind, Participant, Run, SerialRun};
 
@@ -28,10 +30,10 @@ impl Actor {
 
     /// Returns whether the actor is a real HTTP request, whose client sees a failure and can try
     /// again. This is false for a process, and for a function that a test [calls
-    /// directly](crate::is_call), because either may be a background job whose result nobody reads.
+    /// directly](is_call), because either may be a background job whose result nobody reads.
     pub(crate) fn has_client(&self) -> bool {
         let title = self.answer.request.as_deref();
-        title.is_some_and(|title| !crate::is_call(title))
+        title.is_some_and(|title| !is_call(title))
     }
 
     pub(crate) fn succeeds(&self) -> bool {

@@ -113,7 +113,7 @@ impl<'a> Simulator<'a> {
                 .map_or("", |request| &request.title);
             let status = turn.status;
             let description = match &departure {
-                Departure::Status if rowlock_oracle::is_call(title) => {
+                Departure::Status if rowlock_model::http::is_call(title) => {
                     format!("{title} ended differently on the simulator than in the test")
                 }
                 Departure::Status => {

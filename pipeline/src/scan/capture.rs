@@ -115,7 +115,7 @@ impl Captured {
     /// HTTP request. A view that the test calls directly counts as an HTTP request, with the method
     /// of the request object that it got.
     pub(crate) fn is_call(&self) -> bool {
-        rowlock_oracle::is_call(&self.method)
+        rowlock_model::http::is_call(&self.method)
     }
 
     /// Returns whether the HTTP method is one that is meant only for reading. The scan calls such a

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_oracle::is_call;
+use rowlock_model::http::is_call;
 
 use super::Race;
 use crate::layout::pluralize;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::http::is_call;
 use rowlock_model::redact;
 use rowlock_model::sql_text::Verb;
-use rowlock_oracle::{
-    Departure, KnownTurn, SerialFailure, TurnResult, describe_unwritten, is_call,
-};
+use rowlock_oracle::{Departure, KnownTurn, SerialFailure, TurnResult, describe_unwritten};
 use rowlock_scenarios::Case;
 
 use crate::halt::Halt;
