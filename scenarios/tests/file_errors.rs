@@ -163,6 +163,12 @@ fn expression_and_binding_errors_are_located_within_strings() {
         ),
         (
             "'look.rows > 0'",
+            "'look.rows > 0.5'",
+            "x.toml:22:21: not a valid 64-bit integer\n    help: calculate with other types in a \
+             query, as in `SELECT total + 0.5 <= 9 AS fits`",
+        ),
+        (
+            "'look.rows > 0'",
             "'look.rows > 0 0'",
             "x.toml:22:23: expected an operator or the end of the expression",
         ),
@@ -201,7 +207,8 @@ fn expression_and_binding_errors_are_located_within_strings() {
         (
             "'look.rows > 0'",
             "'look.rows > 99999999999999999999'",
-            "x.toml:22:21: not a valid 64-bit integer",
+            "x.toml:22:21: not a valid 64-bit integer\n    help: calculate with other types in a \
+             query, as in `SELECT total + 0.5 <= 9 AS fits`",
         ),
         (
             ":look.id'''",

@@ -106,7 +106,8 @@ impl Expr {
         if matches!(operator, Add | Subtract | Multiply) {
             let (Value::Int(l), Value::Int(r)) = (&l, &r) else {
                 return Err(self.error(format!(
-                    "arithmetic requires integers, found `{l}` and `{r}`"
+                    "arithmetic requires integers, found `{l}` and `{r}`; {}",
+                    super::COMPUTE_IN_SQL
                 )));
             };
             return self.check_overflow(match operator {

@@ -95,10 +95,11 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
             at += c.len_utf8();
             continue;
         } else if c.is_ascii_digit() {
-            at += prefix_len(&source[at..], |c| c.is_ascii_alphanumeric() || c == '_');
-            let number = source[start..at]
-                .parse()
-                .map_err(|_| Problem::new(text.locate(start..at), "not a valid 64-bit integer"))?;
+            at += prefix_len(&source[at..], |c| is_word(c) || c == '.');
+            let number = source[start..at].parse().map_err(|_| {
+                Problem::new(text.locate(start..at), "not a valid 64-bit integer")
+                    .help(super::COMPUTE_IN_SQL)
+            })?;
             Token::Number(number)
         } else if is_word_start(c) {
             at += prefix_len(&source[at..], is_word);
