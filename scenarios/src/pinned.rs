@@ -313,7 +313,10 @@ impl NameResolver<'_> {
             .collect();
         match found[..] {
             [one] => Ok(one),
-            [] => Err(format!("unknown step `{written}`")),
+            [] => Err(format!(
+                "unknown step `{written}`; name a process and its step, as in `worker-1:take`, or \
+                 `worker-1:step2` for a second step without a name"
+            )),
             _ => Err(format!(
                 "step `{written}` is ambiguous because several processes have it; write \
                  `process:{written}`"

@@ -340,6 +340,11 @@ fn pinned_schedule_errors() {
         ),
         (
             "worker-1:take'",
+            "worker1'",
+            "x.toml:33:31: unknown step `worker1`; name a process and its step, as in `worker-1:take`, or `worker-1:step2` for a second step without a name",
+        ),
+        (
+            "worker-1:take'",
             "worker-1:tke'",
             "x.toml:33:31: unknown step `tke`; did you mean `take`?",
         ),
