@@ -357,7 +357,7 @@ fn a_range_lock_is_only_a_remedy_although_the_search_finds_no_deadlock() {
         advice("mysql", NO_RACE, &steps),
         "remedy: add FOR UPDATE to step `count` of `w`, and retry after error 1213 (deadlock) \
          [This locks a range of the index, which also covers neighboring values (a gap lock). \
-         Transactions on other values can therefore deadlock, and must be retried.]"
+         Even transactions on different values can deadlock, and must be retried.]"
     );
 }
 

@@ -14,7 +14,7 @@ use crate::shorten::{one_line, shorten};
 pub(super) const STATEMENT_WIDTH: usize = 60;
 
 const RANGE_LOCK_WARNING: &str = "This locks a range of the index, which also covers neighboring \
-    values (a gap lock). Transactions on other values can therefore deadlock, and must be retried.";
+    values (a gap lock). Even transactions on different values can deadlock, and must be retried.";
 
 impl Sender {
     pub(super) fn name(&self) -> String {
