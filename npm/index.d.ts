@@ -38,7 +38,7 @@ export interface Options {
   /** Sends all requests to one server. By default, each goes to a separate instance. */
   singleServer?: boolean;
 
-  /** A shell command that runs once before `setup`, typically the migrations. */
+  /** A shell command that runs before `setup`, typically the migrations. */
   setupCommand?: string;
   /** The SQL files or directories of migrations that create the initial state. */
   setup?: Many<string | URL>;

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// SQL file or migrations directory that creates the initial state (repeatable)
     #[arg(long, value_name = "PATH")]
     setup: Vec<PathBuf>,
-    /// Shell command that runs once before --setup, such as the application's migrations
+    /// Shell command that runs before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
     setup_command: Option<String>,
     /// Statement that inserts initial rows, after --setup (repeatable)

@@ -68,7 +68,7 @@ class Explorer:
         return self
 
     def setup_command(self, program: Command | Callable[..., object]) -> Explorer:
-        """Runs a command or function once before the setup script, typically to migrate."""
+        """Runs a command or function before the setup script, typically to migrate."""
         if self._setup_command is not None:
             raise ValueError("there can be only one setup command")
         self._setup_command = _child.Function(program) if callable(program) else program

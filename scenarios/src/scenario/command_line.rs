@@ -29,7 +29,7 @@ pub struct ProgramScenario {
     pub databases: Vec<(Dialect, Option<Setup>)>,
     /// The isolation levels, or none for the default of each database.
     pub isolation: Vec<Isolation>,
-    /// A program that runs once before the setup, with its arguments, or nothing.
+    /// A program that runs before the setup, with its arguments, or nothing.
     pub setup_command: Vec<String>,
     /// The script that adds a job, in the live mode.
     pub enqueue: Option<String>,

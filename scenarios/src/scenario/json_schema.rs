@@ -90,7 +90,7 @@ struct CaseKeys {
     setup_file: Option<SetupFile>,
     /// A script that creates the initial tables and rows.
     setup: Option<Sql>,
-    /// A program, with its arguments, that runs once before `setup_file` and `setup`.
+    /// A program, with its arguments, that runs before `setup_file` and `setup`.
     setup_command: Option<Vec<String>>,
     /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
     setup_step: Option<Vec<SetupStep>>,

@@ -127,7 +127,7 @@ pub struct Case {
     pub isolation: Isolation,
     /// The script that creates the initial state: the files of `setup_file`, then `setup`.
     pub setup: Option<Setup>,
-    /// What runs once before `setup`: `setup_command`, or the `setup_step` tables up to the last program.
+    /// What runs before `setup`: `setup_command`, or the `setup_step` tables up to the last program.
     pub setup_steps: Vec<SetupStep>,
     /// The settings for workers that never exit.
     pub live: Live,
