@@ -177,16 +177,21 @@ pub enum CrossCheck {
 }
 
 /// Formats the result as a clause for the `scope:` line of a report, such as
-/// `cross-checked on PostgreSQL 18.1`.
+/// `cross-checked on PostgreSQL 18.1 without concurrency`.
 impl std::fmt::Display for CrossCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            CrossCheck::Agrees { server, gap: None } => write!(f, "cross-checked on {server}"),
+            CrossCheck::Agrees { server, gap: None } => {
+                write!(f, "cross-checked on {server} without concurrency")
+            }
             CrossCheck::Agrees {
                 server,
                 gap: Some(gap),
             } => {
-                write!(f, "partly cross-checked on {server} ({gap})")
+                write!(
+                    f,
+                    "partly cross-checked on {server} without concurrency ({gap})"
+                )
             }
             CrossCheck::Skipped(reason) => write!(f, "not cross-checked ({reason})"),
         }

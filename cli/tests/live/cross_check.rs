@@ -86,6 +86,7 @@ fn accepts(database: &str, setup: &str, determined: &[&str], open: &[&[&str]]) -
     let all = all.iter().map(|sql| scenario(database, setup, &steps(sql)));
     let scopes = scopes(&Vec::from_iter(all), &["--confirm"])?;
     assert!(scopes[0].contains("; cross-checked on "), "{scopes:?}");
+    assert!(scopes[0].contains(" without concurrency"), "{scopes:?}");
     assert!(
         scopes.iter().all(|scope| scope.contains("cross-checked")),
         "{scopes:?}"
