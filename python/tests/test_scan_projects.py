@@ -9,6 +9,7 @@ import types
 from pathlib import Path
 
 import pytest
+from search_path import python_path_with
 from test_scan_sqlalchemy import postgres  # noqa: F401
 
 from rowlock._scan import support
@@ -167,7 +168,7 @@ def test_a_race_in_an_installed_copy_of_the_project_is_an_error(scan, tmp_path, 
     views = project / "src/bank/urls.py"
     views.write_text(edit + views.read_text())
     arguments = ["-m", "rowlock.scan", "-m", "unittest", "tests.suite.Tests.test_visit"]
-    path = f"{os.environ['PYTHONPATH']}:{installed}"
+    path = python_path_with(installed)
     result, routes, _ = scan(project, *arguments, on="sim:postgres", PYTHONPATH=path)
     assert (result.returncode, routes) == (1, {"/visit"})
     assert f"\n1 {directory}/bank/urls.py:" in result.stdout

@@ -10,6 +10,7 @@ import types
 from pathlib import Path
 
 import pytest
+from search_path import python_path_with
 
 from rowlock._scan import edits, launch, plugin
 
@@ -129,7 +130,7 @@ def scan(tmp_path, real_server):
         subprocess.run(["git", *words.split()], cwd=project, check=True)
     # This has the effect of the file that `pip install --editable` writes.
     (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.path.append('{project}/src')")
-    variables = {**os.environ, "PYTHONPATH": f"{os.environ['PYTHONPATH']}:{tmp_path}"}
+    variables = {**os.environ, "PYTHONPATH": python_path_with(tmp_path)}
     report = tmp_path / "report.json"
 
     def run(*changes, runner=PYTEST, options=()):
