@@ -301,7 +301,7 @@ fn join_after(query: &str) -> String {
 fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_insert_follows() {
     let advice_for = |database, last: &str| {
         let steps = format!(
-            "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT id, size FROM team WHERE size < 9' }},
+            "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT id, size FROM team WHERE id < 2' }},
             {{ sql = 'UPDATE team SET size = :r.size + 1 WHERE id = :r.id' }},
             {{ sql = '{last}' }}, {{ sql = 'COMMIT' }}"
         );
