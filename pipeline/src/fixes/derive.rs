@@ -48,20 +48,6 @@ impl Span<'_> {
     }
 }
 
-/// Returns the change that describes the edits of two statements, or `None` if the edits differ. A
-/// locking clause that locks a range in either statement is a range lock as a whole.
-fn common_change(first: &Change, second: Change) -> Option<Change> {
-    match (first, &second) {
-        (Change::Lock { clause }, Change::RangeLock { clause: other })
-        | (Change::RangeLock { clause }, Change::Lock { clause: other }) => {
-            (clause == other).then(|| Change::RangeLock {
-                clause: clause.clone(),
-            })
-        }
-        _ => (*first == second).then_some(second),
-    }
-}
-
 /// A function that derives one kind of fix for a read and the write that relies on it. It returns
 /// the description of the fix and the edit that applies it, or `None` if this kind does not apply.
 type Rule<'a> = fn(&Deriver<'a>, Span<'a>) -> Option<(Change, Edit)>;
@@ -209,18 +195,21 @@ impl<'a> Deriver<'a> {
     /// Builds a candidate fix with `rule`. The first of `spans` to which the rule applies
     /// determines the change. That change is then also made in every element of `spans` and
     /// `rivals` (the reads and writes of the other process) for which the rule derives the same
-    /// change, as `common_change` defines it. Returns `None` if the rule applies to none of
-    /// `spans`.
+    /// change. A lock is a range lock if any of its edits can deadlock on a gap. Returns `None` if
+    /// the rule applies to none of `spans`.
     fn apply(&self, rule: Rule<'a>, spans: &[Span<'a>], rivals: &[Span<'a>]) -> Option<Candidate> {
-        let (mut change, _) = spans.iter().find_map(|span| rule(self, *span))?;
-        let all = spans.iter().chain(rivals);
-        let mut edits = Vec::new();
-        for (derived, edit) in all.filter_map(|span| rule(self, *span)) {
-            if let Some(common) = common_change(&change, derived) {
-                change = common;
-                edits.push(edit);
+        let derive = |span: &Span<'a>| rule(self, *span);
+        let mut own = spans.iter().filter_map(derive);
+        let (change, first) = own.next()?;
+        let others = own.chain(rivals.iter().filter_map(derive));
+        let mut edits = vec![first];
+        edits.extend(others.filter_map(|(other, edit)| (other == change).then_some(edit)));
+        let change = match change {
+            Change::Lock { clause } if edits.iter().any(|edit| edit.may_deadlock_on_gaps) => {
+                Change::RangeLock { clause }
             }
-        }
+            change => change,
+        };
         Some(self.candidate(change, edits.into_iter()))
     }
 
@@ -266,6 +255,7 @@ impl<'a> Deriver<'a> {
             begins: false,
             encloses: false,
             getter: None,
+            may_deadlock_on_gaps: false,
         }
     }
 
@@ -302,12 +292,11 @@ impl<'a> Deriver<'a> {
         let statement = &span.check.statement;
         let clause =
             missing_lock(statement).filter(|_| locks_rows_of(statement, &span.table.name))?;
-        let change = if self.may_deadlock_on_gaps(span) {
-            Change::RangeLock { clause }
-        } else {
-            Change::Lock { clause }
+        let edit = Edit {
+            may_deadlock_on_gaps: self.may_deadlock_on_gaps(span),
+            ..self.edit_until_act(span, Action::Lock)?
         };
-        Some((change, self.edit_until_act(span, Action::Lock)?))
+        Some((Change::Lock { clause }, edit))
     }
 
     /// Returns whether locking the read of a span can make transactions on other values deadlock.
@@ -321,11 +310,14 @@ impl<'a> Deriver<'a> {
         let locks_gaps = self.case.database != Dialect::Postgres
             && levels.any(|level| level >= Isolation::RepeatableRead)
             && !self.has_found_by_key(span.check, span.table);
+        if !locks_gaps {
+            return false;
+        }
         let inserts = self.history.following(span.check).iter().any(|statement| {
             let mut writes = statement.writes().into_iter();
             writes.any(|write| write.verb == Verb::Insert && write.table.matches(&span.table.name))
         });
-        locks_gaps && (inserts || !span.has_stale_rows())
+        inserts || !span.has_stale_rows()
     }
 
     /// Returns whether `query` has looked up a row of `table` by a unique key, and has found it.

@@ -32,6 +32,9 @@ pub(super) struct Edit {
     pub(super) encloses: bool,
     /// See [`ChangedStatement::getter`].
     pub(super) getter: Option<String>,
+    /// Whether the edit makes InnoDB lock gaps between index entries, on which two transactions
+    /// can deadlock even if they work on different values.
+    pub(super) may_deadlock_on_gaps: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

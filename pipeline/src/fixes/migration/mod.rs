@@ -484,6 +484,7 @@ impl<'a> Migration<'a> {
             action,
             encloses: false,
             getter: None,
+            may_deadlock_on_gaps: false,
         };
         let edits = vec![edit];
         Some(Candidate { change, edits })
