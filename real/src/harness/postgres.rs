@@ -23,8 +23,8 @@ use crate::target::Target;
 /// queue would block later requests.
 const OBSERVER_LOCK_TIMEOUT: &str = "2s";
 
-const POOLER_NEEDS_TEMPORARY_SERVER: &str = "a connection pooler needs a temporary PostgreSQL \
-    server; unset ROWLOCK_POSTGRES_URL, and give no URL in `--on`";
+pub(crate) const POOLER_NEEDS_TEMPORARY_SERVER: &str = "a connection pooler needs a temporary \
+    PostgreSQL server; unset ROWLOCK_POSTGRES_URL, and give no URL in `--on`";
 
 /// A query for the timeouts that a server, a database, a role or a URL has changed, in milliseconds.
 const CHANGED_TIMEOUTS: &str = "SELECT name, setting FROM pg_catalog.pg_settings \

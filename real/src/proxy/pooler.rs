@@ -12,6 +12,7 @@ use super::connection::{Connection, Pooled};
 use super::execution::Execution;
 use super::{Halt, ProxyError};
 use crate::harness::pooled::PoolController;
+use crate::harness::postgres::POOLER_NEEDS_TEMPORARY_SERVER;
 
 impl Execution<'_> {
     /// Starts a PgBouncer between the proxy and the server, if the case asks for a connection
@@ -25,8 +26,8 @@ impl Execution<'_> {
             return Ok(());
         }
         let Some((server, name)) = self.database.dbms.poolable_database() else {
-            let message = "a connection pooler needs a temporary PostgreSQL server; unset ROWLOCK_POSTGRES_URL";
-            return Err(Halt::Error(ProxyError::Unsupported(message.to_owned())));
+            let message = POOLER_NEEDS_TEMPORARY_SERVER.to_owned();
+            return Err(Halt::Error(ProxyError::Unsupported(message)));
         };
         if case.isolation != Isolation::ReadCommitted {
             // PgBouncer refuses this setting as a startup parameter, and `RESET ALL` would undo a `SET`.
