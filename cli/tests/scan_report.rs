@@ -233,10 +233,10 @@ fn findings_are_grouped_by_line_and_ranked() {
 
         Skipped: 1 of 6 races
           1 race: it hangs
-            remedy: to exclude the route, use --exclude
+            advice: to exclude the route, use --exclude
         Cut short: 1 of 6 races
           1 race: the time limit of the scan was reached
-            remedy: raise --max-time, or divide the scan with --shard
+            advice: raise --max-time, or divide the scan with --shard
           --verbose lists these races.
 
         1 bank.py:13          check-then-update  account differs (involves 2 routes)
@@ -613,7 +613,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
         Recorded: 20 requests from 4 tests; 9 writing
         Skipped: 2 of 2 races with a direct call
           2 races: an argument is a model object
-            remedy: to exclude the route, use --exclude
+            advice: to exclude the route, use --exclude
           --verbose lists these races.
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
@@ -682,14 +682,14 @@ fn without_requests_most_calls_must_be_raced() {
 }
 
 #[test]
-fn a_pair_that_departs_from_its_test_has_a_remedy_of_its_own() {
+fn a_pair_that_departs_from_its_test_has_advice_of_its_own() {
     let mut pair = race(&["POST /a", "POST /b"], Vec::new());
     pair.race.basis.opponent = Opponent::SameTest;
     pair.coverage = Coverage::Skipped(Reason::Departed("it got status 302".to_owned()));
     let scan = scan_of(vec![pair]);
     let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
     assert!(
-        text.contains("remedy: both requests of a pair start from the same rows"),
+        text.contains("advice: both requests of a pair start from the same rows"),
         "{text}"
     );
 }
@@ -712,11 +712,11 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Skipped: 1 of 6 races
           1 race: it hangs
             POST /upload (test_bank.py::test_it)
-            remedy: to exclude the route, use --exclude
+            advice: to exclude the route, use --exclude
         Cut short: 1 of 6 races
           1 race: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
-            remedy: raise --max-time, or divide the scan with --shard
+            advice: raise --max-time, or divide the scan with --shard
         Baseline: 1 line matched no finding of this scan. You can delete a line if its race has been fixed,
           and was not merely skipped or excluded.
 
@@ -818,7 +818,7 @@ fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
     let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     for part in [
-        "missing: only additional races, such as pairs of different requests or calls remedy: raise",
+        "missing: only additional races, such as pairs of different requests or calls advice: raise",
         "Not raced: 3 requests or calls similar to others",
     ] {
         assert!(text.contains(part), "{text}");
@@ -975,8 +975,8 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"basis":"plain","routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"to exclude the route, use --exclude","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
-        {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
+        {"advice":"to exclude the route, use --exclude","all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"advice":"raise --max-time, or divide the scan with --shard","all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
         {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"writing":9}
     "#]].assert_eq(rest);
 

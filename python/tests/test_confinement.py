@@ -193,7 +193,7 @@ def assert_skips_name_their_causes(world):
     assert sorted(skipped) == sorted(causes)
     for route, cause in causes.items():
         assert cause in skipped[route]["reason"]
-    assert "trust-service" in skipped["/broker"]["remedy"]
+    assert "trust-service" in skipped["/broker"]["advice"]
     assert "-service" not in skipped["/broker"]["reason"]
     raced = {*found, *(r.removeprefix("POST ") for f in found.values() for r in f["other_routes"])}
     assert set(ROUTES) - set(causes) <= raced
@@ -257,7 +257,7 @@ def test_a_scan_does_not_pass_if_the_machine_makes_it_skip_a_request(world, kind
     assert world.start(command, ["/folder", "/upload", "/harmless"]).wait() == 3
     [skipped] = world.results("skipped").values()
     assert skipped["cause"] == "machine"
-    assert "Docker" in skipped["remedy"] and "Ubuntu" in skipped["remedy"]
+    assert "Docker" in skipped["advice"] and "Ubuntu" in skipped["advice"]
 
 
 # Only the probes that look for a limit give it more than two rows.

@@ -102,7 +102,7 @@ def test_the_exception_of_a_signal_handler_passes_through_the_client(time_out, i
         (ValueError("no type\n[parameters: 'secret']"), "ValueError: no type"),
     ],
 )
-def test_a_schema_that_cannot_be_generated_has_a_reason_and_a_remedy(error, cause):
+def test_a_schema_that_cannot_be_generated_has_a_reason_and_advice(error, cause):
     # `rowlock` asks for the schema, and replies with the error that it gets as the answer.
     client, sent = Client(Path("/unused"), 0), []
     client._socket = mock.Mock(sendall=sent.append)

@@ -230,7 +230,7 @@ impl Adaptation {
             cause: format!(
                 "it uses the table `{table}`, which could not be copied from SQLite to {database}: {error}"
             ),
-            remedy: Some("run the tests on the database that production uses".to_owned()),
+            advice: Some("run the tests on the database that production uses".to_owned()),
         })
     }
 

@@ -119,7 +119,7 @@ mod tests {
         let text = String::new;
         let denied = Reason::Denied {
             cause: text(),
-            remedy: text(),
+            advice: text(),
         };
         for (coverage, runs, expected) in [
             (Skipped(Reason::Other(text())), 0, &[Times, Schema][..]),

@@ -189,11 +189,11 @@ impl ScanObserver for () {}
 /// operation, such as a connection to a service that is not allowed.
 fn reason_for(denial: &Denial) -> Reason {
     let cause = format!("the application {denial}");
-    let remedy = denial.advice().to_owned();
+    let advice = denial.advice().to_owned();
     if denial.needs_namespaces() {
-        Reason::Machine { cause, remedy }
+        Reason::Machine { cause, advice }
     } else {
-        Reason::Denied { cause, remedy }
+        Reason::Denied { cause, advice }
     }
 }
 

@@ -166,7 +166,7 @@ struct Request {
     /// Why the request cannot be raced, if it cannot.
     skip: Option<String>,
     /// What the user can do about the reason in `skip`.
-    remedy: Option<String>,
+    advice: Option<String>,
     #[serde(default)]
     contents: Contents,
     /// The functions changed by the pull request that this request has run; see
@@ -381,7 +381,7 @@ impl Request {
                 (None, None) => Err(Reason::NotSentAgain),
                 (Some(cause), _) => Err(Reason::Obstacle {
                     cause,
-                    remedy: self.remedy,
+                    advice: self.advice,
                 }),
             },
         }

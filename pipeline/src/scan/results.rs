@@ -269,7 +269,7 @@ mod tests {
         let departed = || Reason::Departed(String::new());
         let machine = || Reason::Machine {
             cause: String::new(),
-            remedy: String::new(),
+            advice: String::new(),
         };
         for (name, is_tentative, reason, expected) in [
             ("limit", false, machine(), [1, 0, 0]),

@@ -109,10 +109,10 @@ impl ChangeReport {
             let text = format!("On the base, {problem}");
             lines.extend(text.lines().map(str::to_owned));
             if !self.follows_functions {
-                let remedy = "    remedy: if the application has to be built, do that in \
+                let advice = "    advice: if the application has to be built, do that in \
                     --setup-command or --server, because Rowlock's copy of the base commit lacks \
                     the directories that Git ignores";
-                lines.push(remedy.to_owned());
+                lines.push(advice.to_owned());
             }
         }
         let old = self.old_findings();
@@ -139,7 +139,7 @@ impl ChangeReport {
                 lines.push(format!("    not raced on the base, because {reason}"));
             }
             lines.push(format!(
-                "    remedy: to see the details and decide yourself, scan the route without \
+                "    advice: to see the details and decide yourself, scan the route without \
                  --{option_prefix}since"
             ));
         }

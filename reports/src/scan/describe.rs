@@ -187,7 +187,7 @@ pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String
 
 /// Returns a hint for the note on races in libraries, if those races pass through no file of the
 /// project. The "library" may then be the project itself, as after `pip install .`.
-pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str> {
+pub(super) fn installation_advice(finding: &Finding<'_>) -> Option<&'static str> {
     // An accepted race has no call stacks, so it is unknown whether it passes through the project.
     let has_stacks = finding.violation().is_some();
     (finding.level() == Level::Note && has_stacks && !finding.has_project_frame()).then_some(
@@ -198,11 +198,11 @@ pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str>
 }
 
 /// Renders the title of the note that collects the races in libraries, followed by its
-/// [`installation_remedy`] if it has one. Each line ends with a newline.
+/// [`installation_advice`] if it has one. Each line ends with a newline.
 pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> String {
     let mut out = title(note) + "\n";
-    if let Some(remedy) = installation_remedy(note) {
-        out += &paragraph(&format!("  {remedy}"), Style::new(), options);
+    if let Some(advice) = installation_advice(note) {
+        out += &paragraph(&format!("  {advice}"), Style::new(), options);
         out.push('\n');
     }
     out

@@ -269,7 +269,7 @@ fn race_object(race: &RaceReport, option_prefix: &str) -> String {
     if let Some(reason) = reason {
         object["cause"] = reason.name().into();
         object["reason"] = reason.as_str().into();
-        object["remedy"] = race.race.remedy(reason, option_prefix).into();
+        object["advice"] = race.race.advice(reason, option_prefix).into();
     }
     line(&object)
 }
@@ -363,7 +363,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
     };
     notes.extend(describe::caveats(finding));
     notes.extend(describe::further_races(finding));
-    notes.extend(describe::installation_remedy(finding).map(str::to_owned));
+    notes.extend(describe::installation_advice(finding).map(str::to_owned));
     notes.extend(describe::if_harmless(finding, true));
     html::Case {
         file: format!("Test: {}", race.test),

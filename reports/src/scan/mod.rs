@@ -154,16 +154,16 @@ impl Race {
     }
 
     /// Returns what the user can do about the `reason` for which this race was skipped or cut
-    /// short. This is [`Reason::remedy`], except for a more specific remedy for two requests of one
+    /// short. This is [`Reason::advice`], except for more specific advice for two requests of one
     /// test.
-    fn remedy(&self, reason: &Reason, prefix: &str) -> String {
+    fn advice(&self, reason: &Reason, prefix: &str) -> String {
         match reason {
             Reason::Departed(_) if self.basis.opponent == Opponent::SameTest => {
                 "both requests of a pair start from the same rows, so have the test create the users \
                  and the rows that both need before it sends the first request"
                     .to_owned()
             }
-            _ => reason.remedy(prefix),
+            _ => reason.advice(prefix),
         }
     }
 }

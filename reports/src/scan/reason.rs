@@ -16,7 +16,7 @@ pub enum Reason {
         /// The circumstance that prevented the recording.
         cause: String,
         /// The action that would remove the obstacle, if there is one.
-        remedy: Option<String>,
+        advice: Option<String>,
     },
     /// Rowlock has blocked an action that a request needs, such as a connection to a service that
     /// the user has neither allowed nor trusted.
@@ -24,7 +24,7 @@ pub enum Reason {
         /// What the application was denied.
         cause: String,
         /// How to permit the action, or to avoid it.
-        remedy: String,
+        advice: String,
     },
     /// This machine cannot run a request safely, although another machine could, as when it forbids
     /// user namespaces. The scan then does not pass.
@@ -32,7 +32,7 @@ pub enum Reason {
         /// What the application was denied.
         cause: String,
         /// How to configure the machine.
-        remedy: String,
+        advice: String,
     },
     /// A request behaved differently when it was sent again, as described.
     Departed(String),
@@ -88,7 +88,7 @@ impl Reason {
 
     /// Returns what the user can do to have the requests raced, as a clause in the imperative.
     /// `prefix` is the [start of each option](super::ScanReport::option_prefix).
-    pub fn remedy(&self, prefix: &str) -> String {
+    pub fn advice(&self, prefix: &str) -> String {
         let budget = format!("--{prefix}max-time");
         let sharding = format!("divide the scan with --{prefix}shard");
         let exclusion = format!("to exclude the route, use --{prefix}exclude");
@@ -99,11 +99,11 @@ impl Reason {
                 .to_owned(),
             Reason::Interrupted => format!("let the scan finish, or set a shorter {budget}"),
             Reason::Obstacle {
-                remedy: Some(remedy),
+                advice: Some(advice),
                 ..
             }
-            | Reason::Denied { remedy, .. }
-            | Reason::Machine { remedy, .. } => remedy.clone(),
+            | Reason::Denied { advice, .. }
+            | Reason::Machine { advice, .. } => advice.clone(),
             Reason::Departed(_) => "the request must behave as in its test when it is sent again, \
                 so keep the state that it depends on in the database (other services are not reset \
                 before a race), and sign cookies and tokens with a fixed secret"
@@ -123,7 +123,7 @@ impl Reason {
                 "please report this as a bug in Rowlock, unless the error shows another cause, \
                  such as a full disk; {exclusion}"
             ),
-            Reason::Obstacle { remedy: None, .. } | Reason::Other(_) => exclusion,
+            Reason::Obstacle { advice: None, .. } | Reason::Other(_) => exclusion,
         }
     }
 }
@@ -139,18 +139,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_denial_has_its_own_remedy_and_only_an_error_asks_for_a_bug_report() {
+    fn a_denial_has_its_own_advice_and_only_an_error_asks_for_a_bug_report() {
         let denied = Reason::Denied {
             cause: "it was denied Redis".to_owned(),
-            remedy: "trust Redis".to_owned(),
+            advice: "trust Redis".to_owned(),
         };
         assert_eq!(denied.as_str(), "it was denied Redis");
-        assert_eq!(denied.remedy(""), "trust Redis");
+        assert_eq!(denied.advice(""), "trust Redis");
         assert_eq!(
-            Reason::Other(String::new()).remedy("rowlock-"),
+            Reason::Other(String::new()).advice("rowlock-"),
             "to exclude the route, use --rowlock-exclude"
         );
-        let remedy = Reason::Failed(String::new()).remedy("");
-        assert!(remedy.contains("report this as a bug"), "{remedy}");
+        let advice = Reason::Failed(String::new()).advice("");
+        assert!(advice.contains("report this as a bug"), "{advice}");
     }
 }

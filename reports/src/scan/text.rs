@@ -27,7 +27,7 @@ const REASONS_SHOWN: usize = 8;
 
 const CHECK_TRAFFIC: &str =
     "Check the credentials that the requests carry, and the rows that they need";
-const SEE_REASONS: &str = "See the reasons and remedies above.";
+const SEE_REASONS: &str = "See the reasons and advice above.";
 
 /// Renders the first errors and the [`summary`]. In verbose mode, it renders every new finding in
 /// its long form instead, and lists the accepted ones.
@@ -256,7 +256,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
             &scan.failed_routes,
             is_verbose,
         ));
-        lines.push("    remedy: add a test in which such a request succeeds".to_owned());
+        lines.push("    advice: add a test in which such a request succeeds".to_owned());
     }
     lines.extend(unreached(scan));
     let mut all = Vec::from_iter(&scan.races);
@@ -340,13 +340,13 @@ fn unreached(scan: &ScanReport) -> Vec<String> {
             reason.as_str()
         ),
         format!("    missing: {missing}"),
-        format!("    remedy: {}", reason.remedy(scan.option_prefix)),
+        format!("    advice: {}", reason.advice(scan.option_prefix)),
     ]
 }
 
 /// Returns the section of the summary on skipped or on unfinished races. Its heading has the form
 /// `Skipped: 2 of 6 races`, followed by `qualifier`. It counts the `races` for which `reason`
-/// returns a reason. Below it are the reasons, the most frequent first, with their remedies.
+/// returns a reason. Below it are the reasons, the most frequent first, with their advice.
 fn reasons(
     (title, qualifier): (&str, &str),
     races: &[&RaceReport],
@@ -354,8 +354,8 @@ fn reasons(
     option_prefix: &str,
     is_verbose: bool,
 ) -> Vec<String> {
-    let remedy =
-        |(reason, races): &(&Reason, Vec<&RaceReport>)| races[0].race.remedy(reason, option_prefix);
+    let advice =
+        |(reason, races): &(&Reason, Vec<&RaceReport>)| races[0].race.advice(reason, option_prefix);
     let mut groups: BTreeMap<&Reason, Vec<&RaceReport>> = BTreeMap::new();
     for (reason, race) in races.iter().filter_map(|race| Some((reason(race)?, race))) {
         groups.entry(reason).or_default().push(race);
@@ -375,11 +375,11 @@ fn reasons(
         REASONS_SHOWN
     };
     let rest = groups.split_off(shown.min(groups.len()));
-    // Reasons that have the same remedy are listed together, and that remedy is printed once after
+    // Reasons that have the same advice are listed together, and that advice is printed once after
     // them.
-    let remedies = Vec::from_iter(groups.iter().map(remedy));
-    groups.sort_by_key(|group| remedies.iter().position(|other| *other == remedy(group)));
-    for alike in groups.chunk_by(|a, b| remedy(a) == remedy(b)) {
+    let order = Vec::from_iter(groups.iter().map(advice));
+    groups.sort_by_key(|group| order.iter().position(|other| *other == advice(group)));
+    for alike in groups.chunk_by(|a, b| advice(a) == advice(b)) {
         for (reason, races) in alike {
             // The further lines of a reason quote the output of the application.
             let mut reason = reason.as_str().lines();
@@ -392,7 +392,7 @@ fn reasons(
                 lines.extend(races.iter().map(name));
             }
         }
-        lines.push(format!("    remedy: {}", remedy(&alike[0])));
+        lines.push(format!("    advice: {}", advice(&alike[0])));
     }
     let rest: usize = rest.iter().map(|(_, races)| races.len()).sum();
     if rest > 0 {

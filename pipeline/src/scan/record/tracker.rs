@@ -459,7 +459,7 @@ impl<'a> Tracker<'a> {
         let rows = ending.obstacle.map_or(rows.clone(), Err);
         let rows = rows.map_err(|cause| Reason::Obstacle {
             cause,
-            remedy: None,
+            advice: None,
         });
         let was_denied = ending.denial.is_some();
         let Reply {

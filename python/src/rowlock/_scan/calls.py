@@ -61,7 +61,7 @@ _BREADTH_MAX = 1000
 _CALLS_PER_TEST = 16
 _WRITING_CALLS_PER_TEST = 4
 
-# The reasons for skipping a call, each with its remedy.
+# The reasons for skipping a call, each with its advice.
 _LOCKED = (
     "every request or call that reaches the function in the tests takes a lock first",
     "if production also calls it without a lock, scan only the test that calls it directly",

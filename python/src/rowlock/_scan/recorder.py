@@ -72,7 +72,7 @@ _READING = (
     "PRAGMA",
 )
 
-# The reason and the remedy for skipping a test's requests after an exception in the scan's code.
+# The reason and the advice for skipping a test's requests after an exception in the scan's code.
 HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
 _INTERRUPTED = "its test was interrupted"
 
@@ -82,12 +82,12 @@ _SEND_ALONE = "also send the request in a test without threads or concurrent tas
 class Skip(Exception):
     """Raised if the current request cannot be raced.
 
-    The report prints `reason` and `remedy`, so each is a clause in lower case without a period.
+    The report prints `reason` and `advice`, so each is a clause in lower case without a period.
     """
 
-    def __init__(self, reason: str, remedy: str | None = None) -> None:
+    def __init__(self, reason: str, advice: str | None = None) -> None:
         super().__init__(reason)
-        self.remedy = remedy
+        self.advice = advice
 
 
 class Schema(NamedTuple):
@@ -306,7 +306,7 @@ class Request:
             read them.
         fork: The copy of the test process from which the request is replayed.
         reason: Why the request is skipped, or None if it can be raced.
-        remedy: What the user can do about that reason.
+        advice: What the user can do about that reason.
     """
 
     def __init__(self, method: str = "", path: str = "", *, on_any_thread: bool = False) -> None:
@@ -327,7 +327,7 @@ class Request:
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
-        self.remedy: str | None = None
+        self.advice: str | None = None
         self.is_recording = False
         self._on_any_thread = on_any_thread
         self._written_bytes: int | None = None
@@ -548,10 +548,10 @@ class Request:
         finally:
             self.state, self.is_recording = before, was_recording
 
-    def skip(self, reason: str, remedy: str | None = None) -> None:
+    def skip(self, reason: str, advice: str | None = None) -> None:
         """Keeps the request out of the races. The first reason is reported."""
         if self.reason is None:
-            self.reason, self.remedy = reason, remedy
+            self.reason, self.advice = reason, advice
 
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
@@ -565,7 +565,7 @@ class Request:
             try:
                 yield
             except Skip as error:
-                self.skip(str(error), error.remedy)
+                self.skip(str(error), error.advice)
             except ScanError as error:
                 self.skip(str(error))
             except BaseException as error:
@@ -593,7 +593,7 @@ class Request:
             "socket": self.fork and os.fspath(self.fork.socket),
             "functions": sorted(self.functions),
             "skip": self.reason,
-            "remedy": self.remedy,
+            "advice": self.advice,
         }
 
     def _is_called_by_test(self, frame: FrameType | None) -> bool:

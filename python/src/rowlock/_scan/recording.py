@@ -45,7 +45,7 @@ class Remarks(NamedTuple):
         has_requests: Whether any HTTP request or direct call of a function was recorded.
         has_statements: Whether any of those has sent SQL.
         obstacle: The message to print if no process has recorded any SQL. It gives the likely
-            reason and a remedy.
+            reason and advice.
         has_used_client: Whether an HTTP request was recorded, and not only direct calls.
         blind_spot: The message to print if no process has recorded an HTTP request. It is empty
             unless the tests seem to use a web framework that a scan cannot record.

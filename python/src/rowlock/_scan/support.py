@@ -99,7 +99,7 @@ def _version(module: str) -> str:
 
 
 def obstacle(has_tests: bool, has_requests: bool, has_imported_orm: bool = False) -> str:
-    """Returns the message for a scan that has recorded no SQL, with a cause and a remedy.
+    """Returns the message for a scan that has recorded no SQL, with its cause and advice.
 
     `has_imported_orm` says that the scan itself has imported SQLAlchemy, whose presence then does
     not show that the application uses it.
