@@ -618,7 +618,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 3 races. Not raced: 3 requests similar to others
+          Skipped or cut short: 2 of 3 races. Not raced: 3 requests with SQL similar to an earlier one's
           (--thorough races those too).
     "#]].assert_eq(&render(&findings, false));
 }
@@ -643,13 +643,13 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
         Base: 0123456789, the merge base with main
         Routes affected by the change (not raced against requests that only unaffected tests send): POST /a
         Changes that were not checked:
-          startup code, such as settings and models (checked only if it alters SQL or a table)
+          code that runs on import, such as settings and models, unless it alters SQL or a table
           test files: test_a.py; test_b.py
           dependencies (the base commit also runs with the packages installed now): uv.lock
 
         Raced 1 of 1 request that the change affects, and 0 pairs of different requests.
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Not raced: 3 requests similar to others (--rowlock-thorough races those too).
+          Not raced: 3 requests with SQL similar to an earlier one's (--rowlock-thorough races those too).
     "#]].assert_eq(&render(&Findings::new(&scan, &policy(Vec::new())), false));
 }
 
@@ -723,7 +723,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
           a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Not raced: 3
-          requests similar to others (--thorough races those too).
+          requests with SQL similar to an earlier one's (--thorough races those too).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -819,7 +819,7 @@ fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     for part in [
         "missing: only additional races, such as pairs of different requests or calls advice: raise",
-        "Not raced: 3 requests or calls similar to others",
+        "Not raced: 3 requests or calls with SQL similar to an earlier one's",
     ] {
         assert!(text.contains(part), "{text}");
     }

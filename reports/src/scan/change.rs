@@ -73,7 +73,7 @@ impl ChangeReport {
         let mut parts = Vec::new();
         if self.has_compared_statements {
             parts.push(String::from(if self.follows_functions {
-                "startup code, such as settings and models (checked only if it alters SQL or a table)"
+                "code that runs on import, such as settings and models, unless it alters SQL or a table"
             } else {
                 "changes that alter no SQL statement and no table, such as a removed `catch`"
             }));
