@@ -76,8 +76,8 @@ _MEMORY_CACHE = "django.core.cache.backends.locmem.LocMemCache"
 
 _ATOMIC = "Django ran each request in one transaction, because of {}."
 _NOT_ATOMIC = (
-    "Django ran the requests without ATOMIC_REQUESTS, as in the test settings. If production has "
-    "it, add --rowlock-atomic-requests; otherwise, you need not do anything."
+    "Django ran without ATOMIC_REQUESTS, as in the test settings. If production has it, add "
+    "--rowlock-atomic-requests, which affects direct calls too; otherwise, do nothing."
 )
 
 _get_response = BaseHandler.get_response
