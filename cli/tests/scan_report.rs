@@ -618,8 +618,8 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 3 races. Not raced: 3 requests with SQL similar to an earlier one's
-          (--thorough races those too).
+          Skipped or cut short: 2 of 3 races. Not raced: 3 requests with the route and tables of an earlier
+          one (--thorough races those too).
     "#]].assert_eq(&render(&findings, false));
 }
 
@@ -649,7 +649,8 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
 
         Raced 1 of 1 request that the change affects, and 0 pairs of different requests.
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Not raced: 3 requests with SQL similar to an earlier one's (--rowlock-thorough races those too).
+          Not raced: 3 requests with the route and tables of an earlier one
+          (--rowlock-thorough races those too).
     "#]].assert_eq(&render(&Findings::new(&scan, &policy(Vec::new())), false));
 }
 
@@ -723,7 +724,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
           a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Not raced: 3
-          requests with SQL similar to an earlier one's (--thorough races those too).
+          requests with the route and tables of an earlier one (--thorough races those too).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -819,7 +820,7 @@ fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     for part in [
         "missing: only additional races, such as pairs of different requests or calls advice: raise",
-        "Not raced: 3 requests or calls with SQL similar to an earlier one's",
+        "Not raced: 3 requests or calls with the route and tables of an earlier one",
     ] {
         assert!(text.contains(part), "{text}");
     }

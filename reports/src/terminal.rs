@@ -190,7 +190,7 @@ impl std::fmt::Display for CrossCheck {
             } => {
                 write!(
                     f,
-                    "partly cross-checked on {server} without concurrency ({gap})"
+                    "partly cross-checked on {server} ({gap}), without concurrency"
                 )
             }
             CrossCheck::Skipped(reason) => write!(f, "not cross-checked ({reason})"),

@@ -514,7 +514,7 @@ fn bound(findings: &Findings<'_>) -> String {
     let mut unraced = Vec::new();
     if let count @ 1.. = findings.scan.alike {
         unraced.push(format!(
-            "{} {} with SQL similar to an earlier one's (--{}thorough races those too)",
+            "{} {} with the route and tables of an earlier one (--{}thorough races those too)",
             number(count),
             noun(findings.scan, count == 1),
             findings.scan.option_prefix
