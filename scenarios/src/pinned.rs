@@ -315,7 +315,7 @@ impl NameResolver<'_> {
             [one] => Ok(one),
             [] => Err(format!(
                 "unknown step `{written}`; name a process and its step, as in `worker-1:take`, or \
-                 `worker-1:step2` for a second step without a name"
+                 `worker-1:step2` if its second step has no name"
             )),
             _ => Err(format!(
                 "step `{written}` is ambiguous because several processes have it; write \

@@ -341,7 +341,7 @@ fn pinned_schedule_errors() {
         (
             "worker-1:take'",
             "worker1'",
-            "x.toml:33:31: unknown step `worker1`; name a process and its step, as in `worker-1:take`, or `worker-1:step2` for a second step without a name",
+            "x.toml:33:31: unknown step `worker1`; name a process and its step, as in `worker-1:take`, or `worker-1:step2` if its second step has no name",
         ),
         (
             "worker-1:take'",

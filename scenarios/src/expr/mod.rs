@@ -15,7 +15,7 @@ use rowlock_model::Value;
 pub use eval::{Environment, EvalError};
 pub(crate) use parse::{Path, is_word, is_word_start, parse};
 
-/// The remedy for an expression that calculates with anything but integers, such as money.
+/// The advice for an expression that calculates with anything but integers, such as money.
 const COMPUTE_IN_SQL: &str =
     "calculate with other types in a query, as in `SELECT total + 0.5 <= 9 AS fits`";
 
