@@ -9,7 +9,7 @@ use rowlock_model::verdict::Violation;
 use rowlock_model::{DbError, Guarantee, Host as _, Session as _};
 use rowlock_postgres::Postgres;
 
-use self::Step::{Ignore, Load, Require, RequireNone, Store};
+use self::Step::{Ignore, Load, Require, RequireNone, Store, Try};
 
 const SETUP: &str = "
     CREATE TABLE invitation (id int PRIMARY KEY); INSERT INTO invitation VALUES (1);
@@ -30,11 +30,14 @@ enum Step {
     /// It keeps the row for the last `Store` that has none yet.
     Load(&'static str),
     Store(&'static str),
+    /// It stops, and still reports success, if the statement fails.
+    Try(&'static str),
 }
 
 impl Step {
     fn sql(self) -> &'static str {
-        let (Ignore(sql) | Require(sql) | RequireNone(sql) | Load(sql) | Store(sql)) = self;
+        let (Ignore(sql) | Require(sql) | RequireNone(sql) | Load(sql) | Store(sql) | Try(sql)) =
+            self;
         sql
     }
 }
@@ -49,7 +52,10 @@ fn with_process(explorer: Explorer, name: &str, steps: &[Step]) -> Explorer {
             for step in steps {
                 let args = matches!(step, Store(_)).then(|| loaded.pop()).flatten();
                 let args: Vec<_> = args.unwrap_or_default();
-                let result = session.execute(step.sql(), &args).await?;
+                let result = match session.execute(step.sql(), &args).await {
+                    Err(_) if matches!(step, Try(_)) => break,
+                    result => result?,
+                };
                 match step {
                     Require(_) if result.affected == 0 => break,
                     RequireNone(_) if result.affected > 0 => break,
@@ -231,6 +237,31 @@ fn a_write_skew_and_a_deadlock_have_a_pair_for_each_side() {
         &[begin, page, account, commit],
     );
     assert_eq!(found, [pairs(&[(account, page), (page, account)])]);
+}
+
+#[test]
+fn a_caught_deadlock_is_not_blamed_on_a_read_of_its_victim() {
+    let [begin, commit] = [Ignore("BEGIN"), Ignore("COMMIT")];
+    let account = Try("SELECT n FROM account WHERE id = 1 FOR UPDATE");
+    let page = Try("SELECT n FROM page WHERE id = 1 FOR UPDATE");
+    let pay = Ignore("UPDATE account SET n = n + 1 WHERE id = 1");
+    let visit = Ignore("UPDATE page SET n = n + 1 WHERE id = 1");
+    let found = |prefix: &[Step]| {
+        let steps = |first, second| [prefix, &[begin, first, second, pay, visit, commit]].concat();
+        let first = with_process(database(), "first", &steps(account, page));
+        findings(with_process(first, "second", &steps(page, account)).keep_going())
+    };
+    let deadlock = pairs(&[(account, page), (page, account)]);
+    let committed = Ignore("UPDATE account SET n = n + 1 WHERE id = 2");
+    for prefix in [&[][..], &[committed]] {
+        assert_eq!(found(prefix), std::slice::from_ref(&deadlock));
+    }
+    // A race that was committed before the deadlock keeps its own statements.
+    let all = found(&[FIND_MEMBER, ADD_MEMBER]);
+    assert!(
+        all.contains(&pairs(&[(FIND_MEMBER, ADD_MEMBER)])),
+        "{all:?}"
+    );
 }
 
 #[test]

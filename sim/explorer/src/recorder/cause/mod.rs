@@ -188,10 +188,13 @@ fn derive_from_effects(
         && let Some(victim) = victim_that_gave_up(trace, log)
     {
         let deadlock = waits::deadlock(trace, log, victim);
-        // A deadlock on table locks does not depend on which rows were read, so it replaces an
-        // explanation by a stale read.
-        let mut facts = deadlock.cause.facts.iter();
-        if found.cause.facts.is_empty() || facts.any(|fact| waits::is_for_table(trace, fact)) {
+        // The deadlock replaces an explanation by a stale read if it is on table locks, which do
+        // not depend on the rows that were read, or if it has made that read irrelevant.
+        let facts = &deadlock.cause.facts;
+        if found.cause.facts.is_empty()
+            || facts.iter().any(|fact| waits::is_for_table(trace, fact))
+            || (!facts.is_empty() && is_race_aborted(&found.cause, victim, &effects, log))
+        {
             found = deadlock;
         }
     }
@@ -339,6 +342,40 @@ fn is_victim(trace: &Trace, events: &[Event], step: usize) -> bool {
 fn victim_that_gave_up(trace: &Trace, log: &Accesses<'_>) -> Option<usize> {
     let victim = (0..log.events.len()).rfind(|step| is_victim(trace, log.events, *step))?;
     fatal_error(trace, log, process(&log.events[victim])).filter(|last| *last == victim)
+}
+
+/// Returns whether the deadlock in the step `victim` has aborted one side of the race in `cause`.
+/// Either the stale read belongs to the aborted transaction, and its process has done nothing
+/// lasting since, or the read is stale only with respect to a write that the victim never made.
+///
+/// For example, the victim has locked a row with `FOR UPDATE`, and the other process updates that
+/// row once the deadlock has released it. The query has missed that update, but nothing relies on
+/// its result. The outcome is wrong only because the victim's work is missing.
+fn is_race_aborted(
+    cause: &Cause,
+    victim: usize,
+    effects: &Effects<'_>,
+    log: &Accesses<'_>,
+) -> bool {
+    let events = log.events;
+    let in_session = |step: usize| events[step].actor == events[victim].actor;
+    let in_process = |step: usize| process(&events[step]) == process(&events[victim]);
+    let is_boundary = |step: usize| in_session(step) && log.transaction_boundary(step).is_some();
+    let is_lasting = |step: usize| {
+        let is_external = matches!(
+            events[step].action(),
+            Some(ClientAction::Report(_) | ClientAction::Call(_))
+        );
+        in_process(step) && (is_external || effects.steps.contains(&step))
+    };
+    let is_aborted = |fact: &Fact| match *fact {
+        Fact::Missed { read, .. } if read <= victim && in_session(read) => {
+            !(read + 1..victim).any(is_boundary) && !(read..events.len()).any(is_lasting)
+        }
+        Fact::Preceded { ref change, .. } => in_process(change.step),
+        _ => false,
+    };
+    effects.failure.is_none() && cause.facts.iter().any(is_aborted)
 }
 
 /// Adds a fact to the cause that lists the writes which the violated property has examined, unless
