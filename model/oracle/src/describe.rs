@@ -1,6 +1,7 @@
 //! Describes how the outcome of a concurrent run differs from that of a serial one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::blame::Symptom;
@@ -9,7 +10,7 @@ use rowlock_model::{Value, redact};
 
 use crate::Differences;
 use crate::form::{Canonicalizer, count};
-use crate::lines::{Atom, Cell, Line, Place, Source, looks_generated};
+use crate::lines::{Atom, Cell, Line, Place, Source, looks_generated, page_atom_count};
 use crate::tokens::has_uuid_form;
 
 const DIFFERENCES_SHOWN: usize = 10;
@@ -89,12 +90,27 @@ fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> Strin
     format!("`{}`", show("", field.unwrap_or_default(), &value))
 }
 
-/// Returns the texts between the tags of a page, without the words that may be generated or secret.
-fn page_texts(page: &str) -> Vec<String> {
-    let shown = |word| if looks_generated(word) { "…" } else { word };
-    let texts = page.split('<').filter_map(|part| part.split_once('>'));
-    let texts = texts.map(|(_, text)| Vec::from_iter(text.split_whitespace().map(shown)).join(" "));
-    texts.filter(|text| !text.is_empty()).collect()
+/// A text between two tags of a page.
+struct PageText {
+    /// The text without the words that may be generated or secret.
+    shown: String,
+    /// The positions of its words in [`Cell::atoms`].
+    atoms: Range<usize>,
+}
+
+fn page_texts(page: &str) -> Vec<PageText> {
+    let show = |word| if looks_generated(word) { "…" } else { word };
+    let mut end = 0;
+    let texts = page.split('<').map(|part| {
+        let (tag, text) = part.split_once('>').unwrap_or((part, ""));
+        let start = end + page_atom_count(tag);
+        end = start + page_atom_count(text);
+        PageText {
+            shown: Vec::from_iter(text.split_whitespace().map(show)).join(" "),
+            atoms: start..end,
+        }
+    });
+    texts.filter(|text| !text.shown.is_empty()).collect()
 }
 
 /// Describes a piece of visible text that only one of two HTML pages has. Returns `None` if the
@@ -102,7 +118,10 @@ fn page_texts(page: &str) -> Vec<String> {
 ///
 /// For pages of different lengths, this is more useful than quoting the first word that differs,
 /// which is usually a tag.
-fn page_difference(ours: &Cell, theirs: &Cell) -> Option<String> {
+///
+/// Two texts count as equal if they differ only in words that the judge ignores in `theirs`, the
+/// page of the serial run. The age in `posted 4s ago` is such a word.
+fn page_difference(forms: &Canonicalizer<'_>, ours: &Cell, theirs: &Cell) -> Option<String> {
     let texts = |cell: &Cell| {
         let page = cell.value.as_str().filter(|text| text.starts_with('<'));
         page.map(page_texts)
@@ -110,12 +129,34 @@ fn page_difference(ours: &Cell, theirs: &Cell) -> Option<String> {
     if ours.atoms.len() == theirs.atoms.len() {
         return None;
     }
-    let (ours, theirs) = texts(ours).zip(texts(theirs))?;
-    let surplus = |these: &[String], other: &[String]| {
-        let text = these.iter().find(|text| !other.contains(text));
-        text.map(|text| shorten(text))
+    let (mut added, mut missing) = texts(ours).zip(texts(theirs))?;
+    let shown = |texts: &[PageText]| BTreeSet::from_iter(texts.iter().map(|t| t.shown.clone()));
+    let common = &shown(&added) & &shown(&missing);
+    added.retain(|text| !common.contains(&text.shown));
+    missing.retain(|text| !common.contains(&text.shown));
+    let is_equal = |concurrent: &PageText, serial: &PageText| {
+        let atoms = ours
+            .atoms
+            .get(concurrent.atoms.clone())
+            .zip(theirs.atoms.get(serial.atoms.clone()));
+        atoms.is_some_and(|(concurrent, serial)| {
+            // Our word may have moved, so judge it as if it were at the position of theirs.
+            concurrent.len() == serial.len()
+                && concurrent.iter().zip(serial).all(|((_, atom), placed)| {
+                    forms.erased_atom(&(placed.0.clone(), atom.clone()))
+                        == forms.erased_atom(placed)
+                })
+        })
     };
-    match (surplus(&ours, &theirs), surplus(&theirs, &ours)) {
+    missing.retain(|serial| {
+        // A text that is ignored as a whole, such as `4s`, equals any single word, so only the
+        // nearest of the equal texts counts as its counterpart.
+        let equal = (0..added.len()).filter(|at| is_equal(&added[*at], serial));
+        let nearest = equal.min_by_key(|at| added[*at].atoms.start.abs_diff(serial.atoms.start));
+        nearest.map(|at| added.remove(at)).is_none()
+    });
+    let quote = |texts: &[PageText]| texts.first().map(|text| shorten(&text.shown));
+    match (quote(&added), quote(&missing)) {
         (Some(ours), Some(theirs)) => Some(format!("has `{ours}` instead of `{theirs}`")),
         (Some(ours), None) => Some(format!("also has `{ours}`")),
         (None, Some(theirs)) => Some(format!("lacks `{theirs}`")),
@@ -362,7 +403,7 @@ impl<'a> Difference<'a> {
             let theirs = &other.cells[0].value;
             format!("{actor} is {ours} instead of {theirs}")
         } else if let Some((ours, theirs)) = find_cell(line, subject).zip(find_cell(other, subject))
-            && let Some(difference) = page_difference(ours, theirs)
+            && let Some(difference) = page_difference(self.forms, ours, theirs)
         {
             format!("{actor} {difference} in its body")
         } else {
@@ -469,6 +510,10 @@ mod tests {
     #[test]
     fn a_page_is_quoted_without_its_tags_and_tokens() {
         let page = "<div id=\"a\">\n <p>Already\n invited.</p><b>Key x7Kq9</b></div>";
-        assert_eq!(page_texts(page), ["Already invited.", "Key …"]);
+        let texts = page_texts(page);
+        assert_eq!(
+            Vec::from_iter(texts.iter().map(|text| &text.shown)),
+            ["Already invited.", "Key …"]
+        );
     }
 }

@@ -205,6 +205,29 @@ fn link_segments(word: &str) -> impl Iterator<Item = &str> {
         })
 }
 
+/// Splits a text that has no UUID and no timestamp into words. See [`Splitter::is_answer`].
+fn words(text: &str, is_answer: bool) -> Vec<&str> {
+    let words = text.split(|c: char| {
+        c.is_whitespace() || "\"{}[],".contains(c) || (is_answer && "'()<>;&=".contains(c))
+    });
+    let mut words: Vec<&str> = if is_answer {
+        words.flat_map(link_segments).collect()
+    } else {
+        words.collect()
+    };
+    words.retain(|word| !word.is_empty());
+    words
+}
+
+/// Returns the number of [`Atom`]s that a part of an HTML page is split into.
+pub(crate) fn page_atom_count(part: &str) -> usize {
+    let mut count = 0;
+    for (plain, token) in tokens::split(part) {
+        count += words(plain, true).len() + usize::from(token.is_some());
+    }
+    count
+}
+
 /// Returns whether a key of a JSON object consists only of letters and underscores. Such a key is
 /// assumed to be a fixed field name, and not a generated value such as an ID.
 fn is_name(key: &str) -> bool {
@@ -431,17 +454,7 @@ impl Splitter<'_> {
         }
         let mut found = Vec::new();
         for (plain, token) in tokens::split(text) {
-            let words = plain.split(|c: char| {
-                c.is_whitespace()
-                    || "\"{}[],".contains(c)
-                    || (self.is_answer && "'()<>;&=".contains(c))
-            });
-            let words: Vec<&str> = if self.is_answer {
-                words.flat_map(link_segments).collect()
-            } else {
-                words.collect()
-            };
-            let words = words.into_iter().filter(|word| !word.is_empty());
+            let words = words(plain, self.is_answer).into_iter();
             found.extend(words.map(|word| self.word(word)));
             found.extend(token.map(|token| match token {
                 Token::Uuid(uuid) => Atom::Uuid(uuid),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::http::Response;
 use rowlock_model::{DbError, Dialect, QueryResult, Value};
 
-use super::{START, tables};
+use super::{START, detail, race, tables};
 use crate::{
     Access, Answer, Event, Exchange, Exemption, Oracle, Participant, Run, SerialRun,
     StatementSummary, Table, judge,
@@ -1430,4 +1430,38 @@ fn the_work_of_a_migration_that_fails_is_missing_although_the_rows_are_right() {
         &[],
     );
     assert_eq!(found.split(' ').next(), Some("failed"));
+}
+
+#[test]
+fn a_text_that_varies_anyway_is_not_quoted_as_the_difference_of_a_page() {
+    let rows = "t(n): 0";
+    for (serial, concurrent, difference) in [
+        (
+            "<p>AGE</p>",
+            "<p>AGE</p><p>Sold out</p>",
+            "also has `Sold out`",
+        ),
+        (
+            "<p>(AGE ago)</p><p>In stock</p>",
+            "<p>(AGE ago)</p>",
+            "lacks `In stock`",
+        ),
+        (
+            "<p>AGE, ok</p><p>3 seats left</p>",
+            "<hr><hr><p>AGE, ok</p><p>Sold out</p>",
+            "has `Sold out` instead of `3 seats left`",
+        ),
+        (
+            "<p>In stock AGE</p>",
+            "<p>Gone AGE</p>",
+            "has `Gone 45` instead of `In stock 3`",
+        ),
+    ] {
+        let get = |page: &str, age| format!("=> GET /t 200 {}", page.replace("AGE", age));
+        let program = Program::new(rows, [(rows, &*get(serial, "3")); 2])
+            .perturbed(rows, [&*get(serial, "9"); 2]);
+        let run = program.run(rows, &[&get(concurrent, "45"), &get(serial, "45")]);
+        let expected = race(&format!("a response to GET /t {difference} in its body"));
+        assert_eq!(detail(&program.oracle(), &run), expected);
+    }
 }
