@@ -624,6 +624,29 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
 }
 
 #[test]
+fn old_findings_are_listed_without_verbose() {
+    let raced = race(&["POST /a"], Vec::new());
+    let found = || occurrence(FindingKind::Lost, "account", Some((7, "withdraw")));
+    let scan = ScanReport {
+        change: Some(ChangeReport {
+            old: ["POST /a", "POST /b"]
+                .map(|route| (race(&[route], Vec::new()).race, found()))
+                .into(),
+            ..ChangeReport::default()
+        }),
+        ..scan_of(vec![raced])
+    };
+    let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    let (_, old) = text.split_once("Old: the base has 1 finding too.").unwrap();
+    assert!(
+        ["POST /a", "POST /b", "at bank.py:8"]
+            .iter()
+            .all(|part| old.contains(part)),
+        "{text}"
+    );
+}
+
+#[test]
 fn the_unchecked_parts_of_a_change_form_one_list() {
     let scan = ScanReport {
         change: Some(ChangeReport {

@@ -118,13 +118,11 @@ impl ChangeReport {
         let old = self.old_findings();
         if !old.is_empty() {
             let count = pluralize(old.len() as u64, "finding");
-            let hint = if is_verbose {
-                String::new()
-            } else {
-                format!(" (see --{option_prefix}verbose)")
-            };
-            lines.push(format!("Old: the base has {count} too{hint}"));
-            lines.extend(old.into_iter().filter(|_| is_verbose).map(indented));
+            lines.push(format!(
+                "Old: the base has {count} too. An old finding can hide a new race with the same \
+                 wrong result on its route."
+            ));
+            lines.extend(old.into_iter().map(indented));
         }
         let undecided = self.undecided_findings();
         if !undecided.is_empty() {
@@ -161,23 +159,23 @@ impl ChangeReport {
 }
 
 /// Groups violations by their rule and source line (or their routes, if the line is unknown), and
-/// describes the first violation of each group in one line.
+/// describes each group in one line, with all its races and the message of its first violation.
 fn describe_findings<'a>(
     occurrences: impl Iterator<Item = (&'a Race, &'a Occurrence)>,
 ) -> Vec<String> {
-    let mut lines = BTreeMap::new();
+    let mut groups = BTreeMap::new();
     for (race, found) in occurrences {
-        lines
+        let (names, _) = groups
             .entry(found.key(race))
-            .or_insert_with(|| describe(race, found));
+            .or_insert((BTreeSet::new(), &found.message));
+        names.insert(race.name());
     }
-    lines.into_values().collect()
-}
-
-fn describe(race: &Race, occurrence: &Occurrence) -> String {
-    let place = match occurrence.key(race) {
-        FindingKey::Line(file, line, _) => format!(" at {file}:{line}"),
-        _ => String::new(),
-    };
-    format!("{}{place}: {}", race.name(), occurrence.message)
+    let lines = groups.into_iter().map(|(key, (names, message))| {
+        let place = match key {
+            FindingKey::Line(file, line, _) => format!(" at {file}:{line}"),
+            _ => String::new(),
+        };
+        format!("{}{place}: {message}", Vec::from_iter(names).join("; "))
+    });
+    lines.collect()
 }
