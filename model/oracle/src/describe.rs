@@ -286,7 +286,15 @@ impl<'a> Difference<'a> {
     /// parts in which the two differ.
     fn closest(&self, line: &'a Line, others: &[&'a Line]) -> Option<(&'a Line, Vec<&'a Subject>)> {
         let each = others.iter().map(|o| (*o, self.differing(line, o)));
-        each.min_by_key(|(_, subjects)| (subjects.contains(&&Subject::Status), subjects.len()))
+        // Among equally similar rows, prefer the one with the same key, as `row_clause` defines it.
+        each.min_by_key(|(other, subjects)| {
+            let has_other_key = row_clause(line, other).is_none();
+            (
+                subjects.contains(&&Subject::Status),
+                subjects.len(),
+                has_other_key,
+            )
+        })
     }
 
     /// Returns the columns, or the parts of answers, that contain generated keys or tokens. They

@@ -1465,3 +1465,13 @@ fn a_text_that_varies_anyway_is_not_quoted_as_the_difference_of_a_page() {
         assert_eq!(detail(&program.oracle(), &run), expected);
     }
 }
+
+#[test]
+fn rows_that_have_exchanged_their_values_differ_in_those_and_not_in_their_keys() {
+    const WRITER: &str = "UPDATE t => POST /a 200";
+    let program = Program::new("t(id,n): 1,5|2,5", [("t(id,n): 1,6|2,4", WRITER); 2]);
+    let run = program.run("t(id,n): 1,4|2,6", &[WRITER; 2]);
+    let judgment = judge(&program.oracle(), &run, &[], Dialect::Postgres).unwrap();
+    let subjects = judgment.finding.subjects.iter().map(ToString::to_string);
+    assert_eq!(Vec::from_iter(subjects), ["t.n"]);
+}
