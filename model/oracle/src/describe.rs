@@ -113,14 +113,25 @@ fn page_texts(page: &str) -> Vec<PageText> {
     texts.filter(|text| !text.shown.is_empty()).collect()
 }
 
+/// Returns whether a text of the concurrent run's page differs from a text of the serial run's page
+/// only in words that the judge ignores in the latter. The age in `posted 4s ago` is such a word.
+fn is_same_text(
+    forms: &Canonicalizer<'_>,
+    concurrent: &[(Place, Atom)],
+    serial: &[(Place, Atom)],
+) -> bool {
+    // A word may have moved, so judge it as if it were at its position in the serial run.
+    concurrent.len() == serial.len()
+        && concurrent.iter().zip(serial).all(|((_, atom), placed)| {
+            forms.erased_atom(&(placed.0.clone(), atom.clone())) == forms.erased_atom(placed)
+        })
+}
+
 /// Describes a piece of visible text that only one of two HTML pages has. Returns `None` if the
 /// cells are not HTML, have the same number of words, or have the same visible texts.
 ///
 /// For pages of different lengths, this is more useful than quoting the first word that differs,
 /// which is usually a tag.
-///
-/// Two texts count as equal if they differ only in words that the judge ignores in `theirs`, the
-/// page of the serial run. The age in `posted 4s ago` is such a word.
 fn page_difference(forms: &Canonicalizer<'_>, ours: &Cell, theirs: &Cell) -> Option<String> {
     let texts = |cell: &Cell| {
         let page = cell.value.as_str().filter(|text| text.starts_with('<'));
@@ -139,14 +150,7 @@ fn page_difference(forms: &Canonicalizer<'_>, ours: &Cell, theirs: &Cell) -> Opt
             .atoms
             .get(concurrent.atoms.clone())
             .zip(theirs.atoms.get(serial.atoms.clone()));
-        atoms.is_some_and(|(concurrent, serial)| {
-            // Our word may have moved, so judge it as if it were at the position of theirs.
-            concurrent.len() == serial.len()
-                && concurrent.iter().zip(serial).all(|((_, atom), placed)| {
-                    forms.erased_atom(&(placed.0.clone(), atom.clone()))
-                        == forms.erased_atom(placed)
-                })
-        })
+        atoms.is_some_and(|(concurrent, serial)| is_same_text(forms, concurrent, serial))
     };
     missing.retain(|serial| {
         // A text that is ignored as a whole, such as `4s`, equals any single word, so only the
@@ -173,14 +177,12 @@ fn times(count: usize) -> String {
     }
 }
 
-/// Returns a clause such as ` where id = 2` that identifies the row `line`, if `other` has the same
-/// value in its first column and so is presumably the same row in the other run.
-fn row_clause(line: &Line, other: &Line) -> Option<String> {
+/// Returns the first column of the row `line`, if `other` has the same value there and so is
+/// presumably the same row in the other run.
+fn shared_key<'l>(line: &'l Line, other: &Line) -> Option<&'l Cell> {
     // The first column is nearly always the key.
     match (&line.cells[..], other.cells.first()) {
-        ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
-            Some(format!(" where {} = {}", key.column, show_cell(line, key)))
-        }
+        ([key, _, ..], Some(theirs)) if key.value == theirs.value => Some(key),
         _ => None,
     }
 }
@@ -286,9 +288,9 @@ impl<'a> Difference<'a> {
     /// parts in which the two differ.
     fn closest(&self, line: &'a Line, others: &[&'a Line]) -> Option<(&'a Line, Vec<&'a Subject>)> {
         let each = others.iter().map(|o| (*o, self.differing(line, o)));
-        // Among equally similar rows, prefer the one with the same key, as `row_clause` defines it.
+        // Among equally similar rows, prefer the one with the same key.
         each.min_by_key(|(other, subjects)| {
-            let has_other_key = row_clause(line, other).is_none();
+            let has_other_key = shared_key(line, other).is_none();
             (
                 subjects.contains(&&Subject::Status),
                 subjects.len(),
@@ -387,12 +389,14 @@ impl<'a> Difference<'a> {
                 Source::Shift => "the change of ",
                 _ => "",
             };
+            let row = shared_key(line, other)
+                .map(|key| format!(" where {} = {}", key.column, show_cell(line, key)));
             let text = format!(
                 "{change}{table}.{} is {} instead of {}{}",
                 ours.column,
                 show_cell(line, ours),
                 show_cell(line, theirs),
-                row_clause(line, other).unwrap_or_default()
+                row.unwrap_or_default()
             );
             Some((if is_number { 0 } else { 2 }, text))
         };
