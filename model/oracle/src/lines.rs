@@ -219,13 +219,24 @@ fn words(text: &str, is_answer: bool) -> Vec<&str> {
     words
 }
 
+/// A part of a text that becomes one [`Atom`].
+enum Piece<'t> {
+    Word(&'t str),
+    Token(Token),
+}
+
+/// Splits a text into its words, UUIDs and timestamps. See [`Splitter::is_answer`].
+fn pieces(text: &str, is_answer: bool) -> impl Iterator<Item = Piece<'_>> {
+    let parts = tokens::split(text).into_iter();
+    parts.flat_map(move |(plain, token)| {
+        let words = words(plain, is_answer).into_iter().map(Piece::Word);
+        words.chain(token.map(Piece::Token))
+    })
+}
+
 /// Returns the number of [`Atom`]s that a part of an HTML page is split into.
 pub(crate) fn page_atom_count(part: &str) -> usize {
-    let mut count = 0;
-    for (plain, token) in tokens::split(part) {
-        count += words(plain, true).len() + usize::from(token.is_some());
-    }
-    count
+    pieces(part, true).count()
 }
 
 /// Returns whether a key of a JSON object consists only of letters and underscores. Such a key is
@@ -452,16 +463,12 @@ impl Splitter<'_> {
         {
             return self.split_json(&document, path, atoms);
         }
-        let mut found = Vec::new();
-        for (plain, token) in tokens::split(text) {
-            let words = words(plain, self.is_answer).into_iter();
-            found.extend(words.map(|word| self.word(word)));
-            found.extend(token.map(|token| match token {
-                Token::Uuid(uuid) => Atom::Uuid(uuid),
-                Token::Timestamp(micros) => Atom::Time(micros),
-            }));
-        }
-        let numbered = found.into_iter().enumerate();
+        let found = pieces(text, self.is_answer).map(|piece| match piece {
+            Piece::Word(word) => self.word(word),
+            Piece::Token(Token::Uuid(uuid)) => Atom::Uuid(uuid),
+            Piece::Token(Token::Timestamp(micros)) => Atom::Time(micros),
+        });
+        let numbered = found.enumerate();
         atoms.extend(numbered.map(|(at, atom)| (format!("{path}#{at}"), atom)));
     }
 
