@@ -75,6 +75,12 @@ impl ClientAction {
         }
     }
 
+    /// Returns whether the action has an effect outside the database, which no rollback undoes.
+    /// Reporting an event and calling another service have such an effect.
+    pub fn is_effect(&self) -> bool {
+        matches!(self, ClientAction::Report(_) | ClientAction::Call(_))
+    }
+
     /// Returns whether the action takes a notification, and therefore uses a session.
     pub fn uses_session(&self) -> bool {
         matches!(

@@ -480,10 +480,7 @@ pub(crate) fn action_text(frame: &Frame) -> String {
     let step = frame.step.as_deref().unwrap_or_default();
     let with = |verb: &str| format!("{step} {verb}").trim_start().to_owned();
     let action = frame.statement.as_ref().and_then(Statement::action);
-    let is_effect = matches!(
-        action,
-        Some(ClientAction::Report(_) | ClientAction::Call(_))
-    );
+    let is_effect = action.is_some_and(ClientAction::is_effect);
     match frame.kind {
         // The step's name would only repeat its statement, as in `report: (report job 7 lost)`.
         EventKind::Step if is_effect => String::new(),

@@ -856,9 +856,7 @@ impl Follower<'_, '_> {
     fn follow_program(&mut self, event: &Event, process: usize) -> Result<bool, Halt> {
         match event.action() {
             _ if !self.run.members[process].is_program() => return Ok(false),
-            Some(ClientAction::Report(_) | ClientAction::Call(_)) => {
-                self.run.release_reports(process, 1)?
-            }
+            Some(action) if action.is_effect() => self.run.release_reports(process, 1)?,
             // The server sends notifications as soon as it can.
             Some(ClientAction::WaitForNotification) => {
                 if let Some(at) = self.sessions.get(&event.actor) {

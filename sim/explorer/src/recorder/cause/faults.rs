@@ -34,10 +34,7 @@ pub(super) fn explain(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<Deriv
     let mut found = Derivation::default();
     let is_lasting = |step: usize| {
         log.writes.iter().any(|w| w.step == step && w.is_committed)
-            || matches!(
-                events[step].action(),
-                Some(ClientAction::Call(_) | ClientAction::Report(_))
-            )
+            || events[step].action().is_some_and(ClientAction::is_effect)
     };
     let lost_reply = effects.steps.iter().find(|step| {
         matches!(

@@ -146,7 +146,7 @@ impl<'a> Jobs<'a> {
             let parts = &parts[&start_of(events, step)];
             match event.action() {
                 Some(ClientAction::Enqueue(job)) => jobs.steps.push((step, *job)),
-                Some(ClientAction::Report(_) | ClientAction::Call(_)) => {
+                Some(action) if action.is_effect() => {
                     let job = jobs.in_hand(step);
                     jobs.steps.extend(job.map(|job| (step, job)));
                 }

@@ -362,10 +362,7 @@ fn is_race_aborted(
     let in_process = |step: usize| process(&events[step]) == process(&events[victim]);
     let is_boundary = |step: usize| in_session(step) && log.transaction_boundary(step).is_some();
     let is_lasting = |step: usize| {
-        let is_external = matches!(
-            events[step].action(),
-            Some(ClientAction::Report(_) | ClientAction::Call(_))
-        );
+        let is_external = events[step].action().is_some_and(ClientAction::is_effect);
         in_process(step) && (is_external || effects.steps.contains(&step))
     };
     let is_aborted = |fact: &Fact| match *fact {

@@ -94,7 +94,7 @@ fn is_action_of(event: &Event, process: usize) -> bool {
 /// rows counts too, because it may have changed them in a function or a subquery.
 fn is_work(event: &Event, commits: bool) -> bool {
     match (event.action(), &event.outcome) {
-        (Some(action), _) => matches!(action, ClientAction::Report(_) | ClientAction::Call(_)),
+        (Some(action), _) => action.is_effect(),
         (None, Some(Outcome::Done(result))) if event.statement.is_some() => {
             let is_write = Verb::of_tag(&result.tag).is_write() && result.affected > 0;
             is_write || (commits && !result.rows.is_empty())
