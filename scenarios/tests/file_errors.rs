@@ -169,6 +169,12 @@ fn expression_and_binding_errors_are_located_within_strings() {
         ),
         (
             "'look.rows > 0'",
+            "'look.rows > 10x'",
+            "x.toml:22:21: not a valid 64-bit integer\n    help: write a number with digits only, or \
+             put text in quotes",
+        ),
+        (
+            "'look.rows > 0'",
             "'look.rows > 0 0'",
             "x.toml:22:23: expected an operator or the end of the expression",
         ),

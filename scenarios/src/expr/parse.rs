@@ -96,9 +96,13 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
             continue;
         } else if c.is_ascii_digit() {
             at += prefix_len(&source[at..], |c| is_word(c) || c == '.');
-            let number = source[start..at].parse().map_err(|_| {
-                Problem::new(text.locate(start..at), "not a valid 64-bit integer")
-                    .help(super::COMPUTE_IN_SQL)
+            let literal = &source[start..at];
+            let number = literal.parse().map_err(|_| {
+                let help = match literal.parse::<f64>() {
+                    Ok(_) => super::COMPUTE_IN_SQL,
+                    Err(_) => "write a number with digits only, or put text in quotes",
+                };
+                Problem::new(text.locate(start..at), "not a valid 64-bit integer").help(help)
             })?;
             Token::Number(number)
         } else if is_word_start(c) {
