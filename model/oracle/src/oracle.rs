@@ -518,9 +518,9 @@ impl Oracle {
     }
 
     /// Returns notes for the user about the values that the judge cannot compare, and in which it
-    /// may therefore miss a race. There is at most one note for each of three reasons: the
-    /// processes overwrite the value with a generated one, the value varies without concurrency, or
-    /// the references of a generated value cannot be followed.
+    /// may therefore miss a race. There is at most one note for each of three reasons: a lost
+    /// update of the value would not show in the final rows, the value varies without concurrency,
+    /// or the references of a generated value cannot be followed.
     pub fn blind_spots(&self) -> Vec<String> {
         let list = |subjects: BTreeSet<Subject>| {
             let names = Vec::from_iter(subjects.iter().map(|subject| format!("`{subject}`")));
@@ -528,8 +528,8 @@ impl Oracle {
         };
         let overwritten = list(self.watched.iter().map(Column::subject).collect()).map(|names| {
             format!(
-                "the check `no race` may miss a lost update of {names}, which the processes \
-                 overwrite with values that differ from run to run"
+                "the check `no race` may miss a lost update of {names}, whose values differ from \
+                 run to run"
             )
         });
         let masked = list(self.masks.subjects()).map(|names| {

@@ -69,7 +69,7 @@ fn random_tokens_give_a_note_instead_of_a_finding() {
     assert!(
         result
             .to_string()
-            .contains("may miss a lost update of `x.n`"),
+            .contains("may miss a lost update of `x.n`, whose values differ"),
         "{result}"
     );
 }
