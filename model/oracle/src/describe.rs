@@ -113,8 +113,8 @@ fn page_texts(page: &str) -> Vec<PageText> {
     texts.filter(|text| !text.shown.is_empty()).collect()
 }
 
-/// Returns whether a text of the concurrent run's page differs from a text of the serial run's page
-/// only in words that the judge ignores in the latter. The age in `posted 4s ago` is such a word.
+/// Returns whether two texts are equal apart from words that the judge ignores in the serial run.
+/// The age in `posted 4s ago` is such a word.
 fn is_same_text(
     forms: &Canonicalizer<'_>,
     concurrent: &[(Place, Atom)],

@@ -225,7 +225,8 @@ enum Piece<'t> {
     Token(Token),
 }
 
-/// Splits a text into its words, UUIDs and timestamps. See [`Splitter::is_answer`].
+/// Splits a text into its words, UUIDs and timestamps. [`Splitter::is_answer`] explains the second
+/// parameter.
 fn pieces(text: &str, is_answer: bool) -> impl Iterator<Item = Piece<'_>> {
     let parts = tokens::split(text).into_iter();
     parts.flat_map(move |(plain, token)| {
