@@ -97,7 +97,7 @@ impl Reason {
             Reason::NotSentAgain => "make each test behave the same when it runs again, for \
                 example by having it delete the rows and files that it creates"
                 .to_owned(),
-            Reason::Interrupted => format!("let the scan finish, or set a shorter {budget}"),
+            Reason::Interrupted => format!("let the scan finish, or {sharding}"),
             Reason::Obstacle {
                 advice: Some(advice),
                 ..
