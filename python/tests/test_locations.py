@@ -170,6 +170,37 @@ def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
     assert " helper.py:6 " in finished.stdout
 
 
+HELPERS = """\
+import os, psycopg
+def current():
+    return connection.execute("SELECT n FROM counter").fetchone()[0]
+def store(n):
+    connection.execute("UPDATE counter SET n = %s", [n])
+def increment():
+    store(connection.execute("SELECT n FROM counter").fetchone()[0] + 1)
+with psycopg.connect(os.environ["DATABASE_URL"], autocommit={autocommit}) as connection:
+    {call}
+"""
+
+
+@pytest.mark.parametrize(
+    ("call", "autocommit", "helpers"),
+    [
+        ("store(current() + 1)", False, ["current"]),
+        pytest.param("store(current() + 1)", True, ["current"], marks=pytest.mark.long),
+        pytest.param("increment()", True, [], marks=pytest.mark.long),
+    ],
+)
+def test_a_fix_warns_of_the_other_callers_of_a_getter(tmp_path, call, autocommit, helpers):
+    (tmp_path / "program.py").write_text(HELPERS.format(call=call, autocommit=autocommit))
+    (tmp_path / "schema.sql").write_text(SCHEMA)
+    options = ["--setup=schema.sql", "--at-end=SELECT n FROM counter WHERE n < 2", "--fixes=auto"]
+    command = [find_binary(), "run", *options, "--", sys.executable, "program.py"]
+    report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
+    assert "fix: add FOR UPDATE" in report
+    assert re.findall(r"If `(\w+)` is also called outside transactions", report) == helpers
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("package", ["sqlalchemy", "other"])
 def test_the_orm_is_the_package_that_calls_the_driver(tmp_path, package):

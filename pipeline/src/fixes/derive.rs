@@ -278,12 +278,12 @@ impl<'a> Deriver<'a> {
         // request after another.
         let has_clear_end =
             !check.is_in_loop && !check.process.is_single_server() && self.case.bounds.cancels == 0;
-        let function = |sent| history.place(sent).and_then(|place| place.function.clone());
-        let is_getter = begins && action == Action::Lock && function(check) != function(act);
         (has_clear_end || !(begins || encloses)).then(|| Edit {
             begins,
             encloses,
-            getter: function(check).filter(|_| is_getter),
+            getter: history
+                .getter(check, act)
+                .filter(|_| action == Action::Lock),
             ..self.edit(check, action)
         })
     }

@@ -220,6 +220,17 @@ impl<'a> History<'a> {
         calls(stack.map_or(&[], Vec::as_slice))
     }
 
+    /// Returns the name of the function that sends `check`, if that function has returned by the
+    /// time of `act`. Such a function can have other callers that only read, and that no trial of a
+    /// fix runs.
+    pub(super) fn getter(&self, check: &Sent<'_>, act: &Sent<'_>) -> Option<String> {
+        let reader = self.place(check)?;
+        let mut running = self.stack(act).iter().chain(self.place(act));
+        let is_running =
+            running.any(|frame| frame.path == reader.path && frame.function == reader.function);
+        reader.function.clone().filter(|_| !is_running)
+    }
+
     /// Returns the source line at which a report asks the user to change the statement, if it is
     /// known.
     pub(super) fn place(&self, sent: &Sent<'_>) -> Option<&'a StackFrame> {

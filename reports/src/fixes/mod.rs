@@ -395,9 +395,9 @@ pub struct ChangedStatement {
     /// code itself begins and commits later.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub joins_transactions: bool,
-    /// The name of the function that sends the query, if the fix adds both a locking clause and a
-    /// transaction, and the write is in another function. Such a helper may have other callers that
-    /// run outside a transaction, so the report suggests a separate locking query.
+    /// The name of the function that sends the query, if the fix adds a locking clause, and that
+    /// function returns before the write. Such a helper may have other callers that run outside a
+    /// transaction, so the report suggests a separate locking query.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub getter: Option<String>,
 }
