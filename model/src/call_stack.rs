@@ -42,6 +42,14 @@ pub struct StackFrame {
     pub mention: Mention,
 }
 
+impl StackFrame {
+    /// Returns whether two frames have the same file and the same name of a function. Their lines
+    /// may differ.
+    pub fn is_in_same_function(&self, other: &StackFrame) -> bool {
+        self.path == other.path && self.function == other.function
+    }
+}
+
 /// How much of an SQL statement the source code of a function names, ordered from the least to the
 /// most.
 ///

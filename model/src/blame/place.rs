@@ -129,7 +129,7 @@ pub(super) fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize
         let a = &stack[ours];
         let b = &partner[theirs];
         let callers = stack.get(ours + 1).zip(partner.get(theirs + 1));
-        (&a.path, &a.function) == (&b.path, &b.function)
+        a.is_in_same_function(b)
             && !has(partner, a)
             && !has(stack, b)
             && callers.is_none_or(|(a, b)| is_same_line(a, b))

@@ -221,13 +221,12 @@ impl<'a> History<'a> {
     }
 
     /// Returns the name of the function that sends `check`, if that function has returned by the
-    /// time of `act`. Such a function can have other callers that only read, and that no trial of a
-    /// fix runs.
+    /// time of `act`. Such a function can have other callers that only read. Checking a fix does
+    /// not run those callers.
     pub(super) fn getter(&self, check: &Sent<'_>, act: &Sent<'_>) -> Option<String> {
         let reader = self.place(check)?;
         let mut running = self.stack(act).iter().chain(self.place(act));
-        let is_running =
-            running.any(|frame| frame.path == reader.path && frame.function == reader.function);
+        let is_running = running.any(|frame| frame.is_in_same_function(reader));
         reader.function.clone().filter(|_| !is_running)
     }
 

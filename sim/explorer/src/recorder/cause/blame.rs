@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::{Mention, StackFrame, calls};
+use rowlock_model::call_stack::{Mention, calls};
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
@@ -256,9 +256,7 @@ impl StaleRead<'_> {
         let stack = |step: usize| stacks.get(&start_of(self.log.events, step));
         let sender = stack(lookup).and_then(|frames| calls(frames).first());
         sender.zip(stack(self.read)).is_none_or(|(sender, frames)| {
-            let is_sender =
-                |frame: &StackFrame| frame.path == sender.path && frame.function == sender.function;
-            frames.iter().any(is_sender)
+            frames.iter().any(|frame| frame.is_in_same_function(sender))
                 || frames.iter().all(|frame| frame.mention <= Mention::Nothing)
         })
     }
