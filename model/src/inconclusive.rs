@@ -24,10 +24,6 @@ pub enum IncompleteReason {
     /// Some runs of an external program could not be followed to their end, or the program never
     /// did its work, as described.
     Program(String),
-    /// The program with this name keeps polling for work instead of exiting, so an exhaustive
-    /// search would never end. The [live mode](crate::live) checks such programs with random
-    /// schedules instead.
-    KeepsPolling(String),
     /// The [live mode](crate::live) ran all its episodes (random batches of jobs and faults), and
     /// none violated a property. That is only a sample of the possible runs.
     Episodes {
@@ -97,9 +93,6 @@ impl fmt::Display for IncompleteReason {
             IncompleteReason::At { cause, stage } => {
                 write!(f, "{cause}")?;
                 stage.write_clause(f)
-            }
-            IncompleteReason::KeepsPolling(name) => {
-                write!(f, "`{name}` keeps waiting for work instead of exiting")
             }
             IncompleteReason::Episodes { count, seed } => {
                 let episodes = crate::scope::counted(*count, "episode", "episodes");

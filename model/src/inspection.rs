@@ -40,8 +40,8 @@ pub struct Trace {
     /// part of the run can be retrieved. Only a search on a simulator fills this in.
     #[serde(skip)]
     pub last_recorded_steps: Vec<(String, usize)>,
-    /// Whether the programs were [told to stop when idle](crate::scope::Scope::stops_when_idle). If
-    /// so, a replay of the run must tell them too.
+    /// Whether the programs were [told to stop when idle](crate::leftover::LeftoverKind::IdleStop).
+    /// If so, a replay of the run must tell them too.
     pub stops_when_idle: bool,
 }
 

@@ -14,6 +14,7 @@
 //! * [`property`] identifies the property that a run violates.
 //! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`, and [`note`]
 //!   describes the remarks beside a verdict.
+//! * [`leftover`] describes the runs that a search has left out, and weakens its result accordingly.
 //! * [`finding`] tells the violations of one case apart.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`live`] has the terms and the counts of the mode for workers that never exit.
@@ -50,6 +51,7 @@ pub mod http;
 pub mod inconclusive;
 pub mod inspection;
 pub mod invariants;
+pub mod leftover;
 pub mod live;
 pub mod mysql_script;
 pub mod note;

@@ -60,11 +60,10 @@ pub struct Scope {
     /// pausing them when they lock the database file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub schedules_file_locks: bool,
-    /// Whether Rowlock has notified a worker that it is idle, which the worker has requested in
-    /// order to shut down. The search has then not covered the worker's later polls, or the retries
-    /// that those would make.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stops_when_idle: bool,
+    /// One clause for each [leftover](crate::leftover) that restricts the scope, such as `workers
+    /// stop when idle, so no later polls or retries`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub omissions: BTreeSet<String>,
     /// How many [delays](Bounds::delays) per run the search has covered, if there are external
     /// programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -316,9 +315,7 @@ impl Scope {
                  other process can continue"
             ));
         }
-        if self.stops_when_idle {
-            clauses.push("workers stop when idle, so no later polls or retries".to_owned());
-        }
+        clauses.extend(self.omissions.iter().cloned());
         if self.has_virtual_time {
             clauses.push("threads of programs not explored".to_owned());
         } else if self.has_programs {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
+use crate::leftover::Leftover;
 use crate::live::LiveCounts;
 use crate::note::Note;
 use crate::number::with_separators;
@@ -441,6 +442,10 @@ pub struct Exploration {
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
     pub notes: Vec<Note>,
+    /// What the search has left out. The verdict, the scope and the notes already
+    /// [state](Self::add_leftovers) it, so this serves only to decide which search to run next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<Leftover>,
     /// Whether the search should be repeated with a higher bound on clock advances. It is true only
     /// if the user has not set that bound, and the code depends on the time. A comparison with the
     /// clock needs one advance. A window of time, such as the current hour, needs two: one to just
@@ -460,6 +465,7 @@ impl Exploration {
             counts: Counts::default(),
             scope,
             notes: Vec::new(),
+            leftovers: Vec::new(),
             plans: PlanCoverage::default(),
             needs_clock_advance: false,
         }
@@ -537,11 +543,11 @@ impl AsMut<Exploration> for Exploration {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::finding::FindingKind;
 
-    fn violation(kind: FindingKind) -> Violation {
+    pub(crate) fn violation(kind: FindingKind) -> Violation {
         Violation {
             property: crate::Guarantee::NoRace.into(),
             detail: String::new(),

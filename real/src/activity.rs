@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::inconclusive::{RejectedStep, is_rejection};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_scenarios::scenario::{Process, Step};
 
@@ -39,7 +40,7 @@ pub(crate) struct Activity {
     pub(crate) inner_race: Option<String>,
     /// The first reason why the search cannot cover every order, such as a timer that has fired. If
     /// there is one, a search that finds no violation is `incomplete`.
-    pub(crate) gap: Option<String>,
+    pub(crate) gap: Option<Leftover>,
     /// The last database error of each process, by the index of the process. Errors that only
     /// follow from an earlier one, such as "current transaction is aborted", do not count.
     pub(crate) last_errors: BTreeMap<usize, DbError>,
@@ -51,8 +52,8 @@ pub(crate) struct Activity {
 
 impl Activity {
     /// Records a reason why the search cannot cover every order, unless there is one already.
-    pub(crate) fn add_gap(&mut self, reason: impl Into<String>) {
-        self.gap.get_or_insert(reason.into());
+    pub(crate) fn add_gap(&mut self, kind: LeftoverKind, reason: &str) {
+        self.gap.get_or_insert_with(|| Leftover::new(kind, reason));
     }
 
     /// Adds the activity of a later run.
@@ -160,7 +161,7 @@ mod tests {
             occurred: [name.into()].into(),
             exercised: [process].into(),
             inner_race: Some(name.into()),
-            gap: Some(name.into()),
+            gap: Some(Leftover::new(LeftoverKind::Uncontrolled, name)),
             errors: [(name.into(), error.class)].into(),
             last_errors: [(0, error)].into(),
             invalid_sql: Some(name.into()),
@@ -180,8 +181,9 @@ mod tests {
     fn merging_keeps_the_first_descriptions_and_the_last_errors() {
         let mut all = busy(0, "first");
         all.merge(busy(1, "second"));
-        all.add_gap("third");
-        for description in [all.inner_race, all.gap, all.invalid_sql] {
+        all.add_gap(LeftoverKind::Uncontrolled, "third");
+        assert_eq!(all.gap, busy(0, "first").gap);
+        for description in [all.inner_race, all.invalid_sql] {
             assert_eq!(description.unwrap(), "first");
         }
         assert_eq!(&*all.last_errors[&0].message, "second");

@@ -11,6 +11,7 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
 use rowlock_explorer::{OnProgress, ProcessResult, ProcessSpec, Reductions, Series, Worker};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::live::{
     DEFAULT_EPISODES, ENQUEUE, JOB_PLACEHOLDER, LiveCounts, SERIES_EPISODES,
 };
@@ -92,31 +93,34 @@ pub(super) fn check(
     combine(case, options, attempts)
 }
 
-/// Amends the result of random episodes that were run because an exhaustive search was abandoned.
-/// Adds a note with the `cause` of that, and adds `runs`, the number of program starts in the
-/// abandoned search, to the statistics.
-pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Attempt {
-    if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
-        let text = format!("{cause}, so it was checked in randomly chosen runs (episodes) instead");
-        notes.insert(0, Note::hint(text));
-        found.notes.clone_from(notes);
-        found.counts.program_runs += runs;
-    }
-    attempt
-}
-
-/// Amends the result of random episodes that were run because a worker kept polling. Unless they
-/// have found a violation, adds a note on how to get an exhaustive search of that worker.
-pub(super) fn suggest_stopping(attempt: &mut Attempt) {
-    if let CaseOutcome::Done(found, notes) = &mut attempt.outcome
-        && found.verdict.violation().is_none()
-    {
+/// Amends the result of random episodes that were run because an exhaustive search had `leftover`.
+/// Adds a note that says so, and adds `runs`, the number of program starts in that search, to the
+/// statistics. If a worker kept polling and the episodes have found no violation, another note says
+/// how to get an exhaustive search.
+pub(super) fn after_search(mut attempt: Attempt, leftover: &Leftover, runs: u64) -> Attempt {
+    let CaseOutcome::Done(found, notes) = &mut attempt.outcome else {
+        return attempt;
+    };
+    let name = leftover.worker.as_deref().unwrap_or_default();
+    let cause = match leftover.kind {
+        LeftoverKind::Endless => format!(
+            "in one run of the exhaustive search, `{name}` kept sending requests instead of \
+             stopping when idle"
+        ),
+        LeftoverKind::Nondeterministic => format!("`{name}` is nondeterministic"),
+        _ => format!("`{name}` did not exit within the limits of an exhaustive search"),
+    };
+    let text = format!("{cause}, so it was checked in randomly chosen runs (episodes) instead");
+    notes.insert(0, Note::hint(text));
+    if leftover.kind == LeftoverKind::Wakeups && found.verdict.violation().is_none() {
         notes.push(Note::hint(
             "to get an exhaustive search and the verdict `holds`, make the worker exit when a read \
              of the pipe in ROWLOCK_IDLE_FILE returns, or in a Rust test when `db.idle()` completes",
         ));
-        found.notes.clone_from(notes);
     }
+    found.notes.clone_from(notes);
+    found.counts.program_runs += runs;
+    attempt
 }
 
 /// Runs series (batches of random episodes) of one case on the current thread. It holds the
@@ -587,10 +591,13 @@ mod tests {
     #[test]
     fn stopping_when_idle_is_suggested_only_without_a_violation() {
         let sample = Verdict::Incomplete(IncompleteReason::Episodes { count: 1, seed: 1 });
-        for (verdict, count) in [(sample, 1), (violated(), 0)] {
-            let mut attempt = series(verdict);
-            suggest_stopping(&mut attempt);
-            assert_eq!(notes(attempt).len(), count);
+        for (kind, verdict, is_suggested) in [
+            (LeftoverKind::Wakeups, sample.clone(), true),
+            (LeftoverKind::Wakeups, violated(), false),
+            (LeftoverKind::Endless, sample, false),
+        ] {
+            let attempt = after_search(series(verdict), &Leftover::new(kind, ""), 0);
+            assert_eq!(notes(attempt).len(), 1 + usize::from(is_suggested));
         }
     }
 

@@ -6,6 +6,7 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -98,19 +99,15 @@ fn search_with_seeds(
         let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome else {
             return attempt;
         };
-        if let Verdict::Incomplete(reason) = &exploration.verdict
-            && let Some(cause) = cause_of_live_mode(case, reason, &seeds)
+        if let Verdict::Incomplete(_) = &exploration.verdict
+            && let Some(leftover) = leftover_for_episodes(case, &exploration.leftovers)
             && case.processes.iter().all(|p| p.http_requests().is_empty())
         {
-            let keeps_polling = matches!(reason.cause(), IncompleteReason::KeepsPolling(_));
             let runs = seeds.runs();
             // Dropping the seeds ends the program runs that the search has left waiting.
             drop(seeds);
-            let mut attempt = live::check(scenario, case, is_imported, &options, on_progress);
-            if keeps_polling {
-                live::suggest_stopping(&mut attempt);
-            }
-            return live::after_search(attempt, &cause, runs);
+            let attempt = live::check(scenario, case, is_imported, &options, on_progress);
+            return live::after_search(attempt, leftover, runs);
         }
         let worst = exploration.verdict.violation();
         let is_repeated = match exploration.verdict_without_violations() {
@@ -153,26 +150,23 @@ fn search_with_seeds(
     }
 }
 
-/// Decides whether to switch to random episodes after an exhaustive search was incomplete for
-/// `reason`, for example because a worker never exits. Returns the explanation for the user, or
-/// `None` to keep the incomplete result.
-fn cause_of_live_mode(case: &Case, reason: &IncompleteReason, seeds: &Seeds) -> Option<String> {
-    if let IncompleteReason::KeepsPolling(name) = reason.cause() {
-        return Some(format!(
-            "`{name}` did not exit within the limits of an exhaustive search"
-        ));
+/// Returns the leftover of an incomplete search that random episodes can cover, if there is one.
+/// Episodes need no run to end and no two runs to agree, and their random schedules soon leave a
+/// cycle in which workers keep making each other retry.
+fn leftover_for_episodes<'a>(case: &Case, leftovers: &'a [Leftover]) -> Option<&'a Leftover> {
+    let first = leftovers.iter().find(|l| l.rules_out_holds())?;
+    if first.kind == LeftoverKind::Wakeups {
+        return Some(first);
     }
     if case.properties.is_empty() {
         return None;
     }
-    if let Some(name) = seeds.busy_worker() {
-        return Some(format!(
-            "in one run of the exhaustive search, `{name}` kept sending requests instead of \
-             stopping when idle"
-        ));
-    }
-    let name = seeds.unrepeatable_worker()?;
-    Some(format!("`{name}` is nondeterministic"))
+    let of_worker = |kind| {
+        leftovers
+            .iter()
+            .find(|l| l.kind == kind && l.worker.is_some())
+    };
+    of_worker(LeftoverKind::Endless).or_else(|| of_worker(LeftoverKind::Nondeterministic))
 }
 
 /// Returns the error for the process `name`, whose command cannot be executed.
@@ -226,7 +220,6 @@ fn search(
         exploration.scope.deployment = case.deployment();
         exploration.scope.trusted_services = case.trusted_services();
         let stops_when_idle = seeds.stops_when_idle();
-        exploration.scope.stops_when_idle = stops_when_idle;
         let complete = |violation: &mut Violation| {
             start.make_relative(violation);
             if let Some(trace) = &mut violation.trace {

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::program::TIME_GRID;
 use rowlock_program::{
     Activity, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
@@ -230,9 +231,9 @@ pub(crate) struct Histories {
     /// The labels of the processes for which the current order of statements needs a reaction that
     /// has not been recorded. When the run is repeated, these processes run their real programs.
     pub(crate) exhausted: BTreeSet<Arc<str>>,
-    /// The reason why a search that finds no violation must be reported as incomplete, if there is
-    /// one. For example, a program has used a service whose requests Rowlock does not schedule.
-    doubt: Option<String>,
+    /// What the runs so far have left out, the latest first. For example, a program has used a
+    /// service whose requests Rowlock does not schedule.
+    leftovers: Vec<Leftover>,
     /// Which kind of database the programs under test have used, over all runs so far.
     database: DatabaseUse,
     /// The labels of the programs to which Rowlock has signaled, in at least one run, that they are
@@ -241,22 +242,21 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
-    /// Returns the reason why a search that finds no violation must be reported as incomplete, if
-    /// there is one. For example, the programs have used a SQLite file or a service that the search
-    /// does not schedule.
-    pub(crate) fn doubt(&self) -> Option<String> {
-        match &self.database {
-            DatabaseUse::OnlySqlite(file) => {
-                Some(format!("the program {file}; {}", SqliteFile::ADVICE))
-            }
-            _ => self.doubt.clone(),
+    /// Returns what the runs so far have left out. The use of a SQLite file comes first, because it
+    /// is the likely cause of any other problem.
+    pub(crate) fn leftovers(&self) -> Vec<Leftover> {
+        let mut all = self.leftovers.clone();
+        if let DatabaseUse::OnlySqlite(file) = &self.database {
+            let reason = format!("the program {file}; {}", SqliteFile::ADVICE);
+            all.insert(0, Leftover::new(LeftoverKind::Uncontrolled, &reason));
         }
+        all
     }
 
-    /// Records a reason why the search is incomplete even if it finds no violation. It replaces any
-    /// earlier reason, and [`doubt`](Self::doubt) returns it.
-    pub(crate) fn doubt_with(&mut self, reason: String) {
-        self.doubt = Some(reason);
+    /// Records something that the search leaves out, which its result will state.
+    pub(crate) fn leave_out(&mut self, leftover: Leftover) {
+        self.leftovers.retain(|known| *known != leftover);
+        self.leftovers.insert(0, leftover);
     }
 
     fn add(&mut self, reaction: Reaction) -> usize {
@@ -533,11 +533,12 @@ impl ProgramDriver {
             .iter()
             .flat_map(Instance::unscheduled_services);
         if let Some(address) = services.next() {
-            histories.doubt_with(format!(
+            let reason = format!(
                 "{} used a service whose calls Rowlock cannot reorder: {address}; if it cannot \
                  affect the result, name it in `--trust-service` or `trust_services`",
                 self.label
-            ));
+            );
+            histories.leave_out(Leftover::new(LeftoverKind::Uncontrolled, &reason));
         }
         if let Some(instance) = self.instance.as_ref().filter(|_| !self.is_setup) {
             histories.database = instance.database_use().max(histories.database.clone());

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::finding::Finding;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::scope::{BackendKind, BoundKind, Scope};
@@ -100,7 +101,9 @@ impl SearchResult {
         result: Result<Verdict, Halt>,
     ) -> Result<SearchResult, Halt> {
         let scope = scope(runner, results.options.orders);
-        let exploration = results.conclude(runner, result, scope)?;
+        let mut exploration = results.conclude(runner, result, scope)?;
+        let stops_when_idle = !runner.told_idle.is_empty();
+        exploration.add_leftovers(stops_when_idle.then(Leftover::idle_stop));
         let watch = runner.watch.as_ref();
         Ok(SearchResult {
             exploration,
@@ -150,7 +153,9 @@ impl Proxy {
             let mut results = StageResults::new(options);
             let mut notes = Vec::new();
             let verdict = stages::find_violations(runner, &mut results).and_then(|mut verdict| {
-                if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_)) {
+                if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_))
+                    && !results.search.is_incomplete()
+                {
                     for finding in stopping::examine_stops(runner)? {
                         finding.apply(&mut verdict, &mut notes);
                     }
@@ -175,7 +180,9 @@ impl Proxy {
                     .iter()
                     .flat_map(|file| file.notes()),
             );
-            if let (true, Some(worst)) = (found.scope.stops_when_idle, found.verdict.violation()) {
+            if !runner.told_idle.is_empty()
+                && let Some(worst) = found.verdict.violation()
+            {
                 let note = options.case.note_on_stopped_workers(&worst.property);
                 found.notes.extend(note.map(Note::hint));
             }
@@ -451,7 +458,6 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
             Orders::Preemptions(count) => Some(count),
             Orders::All | Orders::Promising => None,
         },
-        stops_when_idle: !runner.told_idle.is_empty(),
         backend: BackendKind::Server,
         processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
         bounds: Bounds {

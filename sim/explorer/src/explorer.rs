@@ -720,7 +720,7 @@ impl Explorer {
             deployment: None,
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
-            stops_when_idle: false,
+            omissions: BTreeSet::new(),
             delays: None,
             has_timeouts: false,
             seeds: None,
@@ -787,31 +787,12 @@ impl ActiveExploration {
         self.programs().map(ExternalProgram::runs).sum()
     }
 
-    /// Assembles the result of a search from its verdict and counts, and adds the notes and the
-    /// scope.
-    ///
-    /// If some runs of an external program could not be followed to their end, the verdict becomes
-    /// `incomplete`. A violation, a finding for review or an unsupported feature is kept, because
-    /// it does not depend on the missing runs. The exception is a violation of `can finish`.
-    pub(crate) fn exploration(&self, mut verdict: Verdict, counts: Counts) -> Exploration {
-        // A process whose run Rowlock stopped following never finishes, so a violation of
-        // `can finish` may be due to that alone.
-        let is_conclusive = match &verdict {
-            Verdict::Violated(violation) => violation.property != Guarantee::CanFinish,
-            Verdict::Review(_) | Verdict::Unsupported(_) => true,
-            _ => false,
-        };
-        let cutoff = self.programs().find_map(ExternalProgram::cutoff);
-        let notes = match cutoff {
-            Some(cutoff) if !is_conclusive => {
-                verdict = Verdict::Incomplete(cutoff.reason);
-                cutoff.notes
-            }
-            _ => [self.race_notes(&verdict), self.notes(&verdict)].concat(),
-        };
-        let unused = self.unused_bounds(&verdict);
-        Exploration {
-            notes,
+    /// Assembles the result of a search from its verdict and counts, and adds the notes, the scope
+    /// and [what was left out](Exploration::add_leftovers) of the external programs.
+    pub(crate) fn exploration(&self, verdict: Verdict, counts: Counts) -> Exploration {
+        let mut found = Exploration {
+            notes: [self.race_notes(&verdict), self.notes(&verdict)].concat(),
+            leftovers: Vec::new(),
             verdict,
             others: Vec::new(),
             remainder: Remainder::Unknown,
@@ -821,7 +802,6 @@ impl ActiveExploration {
             },
             counts,
             scope: Scope {
-                unused,
                 has_timeouts: self.global.findings.has_timeouts,
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
                 ..self.scope.clone()
@@ -835,7 +815,10 @@ impl ActiveExploration {
                     1 => self.global.findings.has_window,
                     _ => false,
                 },
-        }
+        };
+        found.add_leftovers(self.programs().flat_map(ExternalProgram::leftovers));
+        found.scope.unused = self.unused_bounds(&found.verdict);
+        found
     }
 
     /// Runs the exhaustive search.

@@ -57,8 +57,8 @@ pub use coverage::abbreviate;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
-    Control, Cutoff, DeclaredStep, ExternalProgram, Failure, LiveProgram, ProcessResult,
-    ProcessSpec, StepResult, TimeUse, Worker,
+    Control, DeclaredStep, ExternalProgram, Failure, LiveProgram, ProcessResult, ProcessSpec,
+    StepResult, TimeUse, Worker,
 };
 pub use progress::{OnProgress, Progress};
 pub use property::monitors::{FnMonitor, NoDeadlock};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rowlock_engine::database::Engine;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
 use rowlock_model::{ErrorClass, Host, Isolation};
 
@@ -106,51 +106,6 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     }
 }
 
-/// The reason why a search cannot give a complete result for an external program, with advice for
-/// the user. For example, the program never exits, or never sends a statement.
-#[derive(Clone, Debug)]
-pub struct Cutoff {
-    /// The one-line reason that is shown with the verdict `incomplete`.
-    pub(crate) reason: IncompleteReason,
-    pub(crate) notes: Vec<Note>,
-}
-
-impl Cutoff {
-    /// Creates a cutoff from the text of its reason. A verdict has only one line, so any further
-    /// lines of `reason`, such as those of a quoted error, become notes.
-    pub fn new(reason: &str) -> Cutoff {
-        let (first, rest) = reason.split_once('\n').unwrap_or((reason, ""));
-        let cutoff = Cutoff {
-            reason: IncompleteReason::Program(first.to_owned()),
-            notes: Vec::new(),
-        };
-        cutoff.hint(rest)
-    }
-
-    /// Creates the cutoff for a program that keeps polling for work instead of exiting. Such a
-    /// program cannot be searched exhaustively, and needs the live mode, which tests it with random
-    /// schedules.
-    pub fn keeps_polling(program: &str) -> Cutoff {
-        Cutoff {
-            reason: IncompleteReason::KeepsPolling(program.to_owned()),
-            notes: Vec::new(),
-        }
-    }
-
-    /// Adds a note for each line of `text`.
-    #[must_use]
-    pub fn hint(self, text: &str) -> Cutoff {
-        self.notes(text.lines().map(Note::hint))
-    }
-
-    /// Adds notes.
-    #[must_use]
-    pub fn notes(mut self, notes: impl IntoIterator<Item = Note>) -> Cutoff {
-        self.notes.extend(notes);
-        self
-    }
-}
-
 /// What is known about how an external program uses the time. The search pauses a program only
 /// where a pause can change its behavior, so this determines where and for how long it is paused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -180,9 +135,9 @@ pub trait ExternalProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
 
-    /// Returns the reason why the program's behavior was not fully explored, if there is one. For
-    /// example, one of its runs did not end and had to be abandoned.
-    fn cutoff(&self) -> Option<Cutoff>;
+    /// Returns what the searches so far have left out of the program's behavior, such as the rest of
+    /// a run that did not end. The likeliest cause of an incomplete search comes first.
+    fn leftovers(&self) -> Vec<Leftover>;
 
     /// Returns the notes about the program, one sentence each. The assumptions among them are shown
     /// only with a verdict that has no violation, and the hints also with a violation.
@@ -243,7 +198,7 @@ pub trait LiveProgram {
 
     /// Returns the reason why the check of the program is inconclusive, if there is one: a run
     /// could not be continued, or it showed nothing about the program.
-    fn cutoff(&self) -> Option<Cutoff>;
+    fn leftover(&self) -> Option<Leftover>;
 
     /// Returns notes on what the program tried to do outside the database, such as changing files
     /// or connecting to other services.

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_explorer::Cutoff;
 use rowlock_explorer::runtime::SimHost;
 use rowlock_model::Host;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_oracle::Answer;
 use rowlock_oracle::varying::VARIES;
@@ -174,18 +174,19 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
 /// test, so that the search proves nothing. That is the case if a request was rejected in every
 /// run, as with a wrong path or missing credentials, or if the server sent no statement for any
 /// request.
-pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> Option<Cutoff> {
+pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> Option<Leftover> {
+    let because = |reason: &str| Leftover::new(LeftoverKind::Unexercised, reason);
     let outcomes = outcomes(recording);
     for by_status in outcomes.values().filter(|_| !may_fail) {
         if !by_status.values().any(|response| response.is_accepted()) {
             let response = by_status.values().next()?;
             let reason = format!("`{name}` rejected {} in every run", response.request);
-            let cutoff = Cutoff::new(&reason).hint(&response.to_string());
+            let leftover = because(&reason).hint(&response.to_string());
             let advice = Note::hint(
                 "check the path, the headers and the body of the request; if it is meant to be \
                  rejected, as a wrong password is, ",
             );
-            return Some(cutoff.notes([advice.setting(Setting::MayFail, "")]));
+            return Some(leftover.notes([advice.setting(Setting::MayFail, "")]));
         }
     }
     let is_serving = |step: &&Step| step.behavior.has_received_request;
@@ -193,12 +194,12 @@ pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> 
     let is_silent = serving.all(|step| step.behavior.requests.is_empty());
     is_silent.then(|| {
         if outcomes.is_empty() {
-            Cutoff::new(&format!(
+            because(&format!(
                 "`{name}` exited before its first request in every run"
             ))
             .hint("a server must keep running until it has responded to its requests")
         } else {
-            Cutoff::new(&format!(
+            because(&format!(
                 "`{name}` handled its requests without sending a statement"
             ))
             .hint("a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")

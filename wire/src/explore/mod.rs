@@ -27,6 +27,7 @@
 //! * `calls` adds a program's calls to HTTP services.
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
+//! * `leftovers` derives from the recording what the search has left out.
 //! * `seeds` selects the seeds of a program that makes random choices.
 //! * [`live`] runs workers that never exit, once each and without a recording.
 //! * `playback` serves one history to a program that runs under a debugger.
@@ -36,6 +37,7 @@
 mod calls;
 mod clock;
 mod http;
+mod leftovers;
 pub mod live;
 mod outline;
 mod playback;
@@ -58,13 +60,14 @@ use rowlock_engine::database::Engine;
 use rowlock_engine::limits;
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::runtime::RequestOrigin;
-use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec, TimeUse};
+use rowlock_explorer::{ExternalProgram, ProcessSpec, TimeUse};
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_oracle::{Answer, AnswerKind};
-use rowlock_program::{Denial, Exit, Program, START_UP_ADVICE, ServerState};
+use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
 pub use self::outline::Outline;
@@ -165,22 +168,33 @@ enum Stop {
 }
 
 impl Stop {
-    /// Explains why the search is incomplete.
-    fn describe(&self, name: &str, limits: &ProgramLimits) -> Cutoff {
+    fn kind(&self) -> LeftoverKind {
+        match self {
+            Stop::Limit(_) => LeftoverKind::Budget,
+            Stop::NeverExits => LeftoverKind::Wakeups,
+            Stop::Repeats(_) | Stop::TooLong(_) => LeftoverKind::Endless,
+            Stop::Differs(..) => LeftoverKind::Nondeterministic,
+            _ => LeftoverKind::Uncontrolled,
+        }
+    }
+
+    /// Describes the rest of the run of the program `name`, which the search leaves out.
+    fn leftover(&self, name: &str, limits: &ProgramLimits) -> Leftover {
         const MUST_EXIT: &str =
             "in an exhaustive search, a program must exit when its work is done";
+        let because = |reason: &str| Leftover::new(self.kind(), reason);
         match self {
-            Stop::Hangs => Cutoff::new(&format!(
+            Stop::Hangs => because(&format!(
                 "`{name}` hangs or keeps sleeping (program timeout of {:?})",
                 limits.timeout
             ))
             .hint(MUST_EXIT),
-            Stop::ServerHangs(state) => Cutoff::new(&format!(
+            Stop::ServerHangs(state) => because(&format!(
                 "`{name}` {} (program timeout of {:?})",
                 state.describe_hang(),
                 limits.timeout
             )),
-            Stop::Repeats(count) => Cutoff::new(&format!(
+            Stop::Repeats(count) => because(&format!(
                 "`{name}` repeated the same requests {count} times in one run"
             ))
             .hint(
@@ -196,28 +210,30 @@ impl Stop {
                  with ",
             )
             .setting(Setting::MaxDelay, "")]),
-            Stop::Polls(count) => Cutoff::new(&format!(
+            Stop::Polls(count) => because(&format!(
                 "`{name}` keeps polling: it repeated the same requests {count} times"
             ))
             .hint(MUST_EXIT),
-            Stop::NeverExits => Cutoff::keeps_polling(name),
-            Stop::TooLong(count) => Cutoff::new(&format!("`{name}` sent {count} requests"))
+            Stop::NeverExits => because(&format!(
+                "`{name}` keeps waiting for work instead of exiting"
+            )),
+            Stop::TooLong(count) => because(&format!("`{name}` sent {count} requests"))
                 .hint(MUST_EXIT)
                 .hint(
                     "if workers can take a job from each other forever, limit the attempts per \
                     job",
                 ),
             Stop::Denied(denial) => supervision::describe_denial(name, denial),
-            Stop::FileLock => Cutoff::new(&format!(
+            Stop::FileLock => because(&format!(
                 "`{name}` uses a file lock, which Rowlock does not schedule"
             ))
             .hint(
                 "take the lock in the database instead, or check on a real server, where the \
                  instances of the program share their files",
             ),
-            Stop::Service(error) => Cutoff::new(&format!("`{name}` {error}"))
+            Stop::Service(error) => because(&format!("`{name}` {error}"))
                 .hint("the service must be running during the check"),
-            Stop::StatefulService(service, read, write) => Cutoff::new(&format!(
+            Stop::StatefulService(service, read, write) => because(&format!(
                 "`{name}` depends on the state of the service at {service}, which is not explored"
             ))
             .hint(&format!("`{write}` changed the response to `{read}`"))
@@ -225,11 +241,11 @@ impl Stop {
                 "the simulator reuses each response of a service in all runs, so it needs a \
                  service, or a mock, whose responses do not depend on earlier calls",
             ),
-            Stop::Cancels => Cutoff::new(&format!(
+            Stop::Cancels => because(&format!(
                 "`{name}` canceled a statement, which is not explored"
             ))
             .hint("raise or disable the client's query timeout"),
-            Stop::Differs(first, second) => Cutoff::new(&format!(
+            Stop::Differs(first, second) => because(&format!(
                 "`{name}` is nondeterministic: two runs that got the same replies behaved \
                  differently"
             ))
@@ -240,15 +256,15 @@ impl Stop {
                  send process IDs or measured durations, and do not let threads race for \
                  connections",
             ),
-            Stop::Unsupported(sql, error) => Cutoff::new(&format!(
+            Stop::Unsupported(sql, error) => because(&format!(
                 "`{name}` uses the protocol in a way that is {}",
                 error.message
             ))
             .hint(&format!("the statement is: {}", sql.replace('\n', " "))),
             Stop::InvalidCommand(error) | Stop::Failed(error) => {
-                Cutoff::new(&format!("`{name}` could not be run: {error}"))
+                because(&format!("`{name}` could not be run: {error}"))
             }
-            Stop::Limit(limit) => Cutoff::new(limit),
+            Stop::Limit(limit) => because(limit),
         }
     }
 }
@@ -278,7 +294,6 @@ impl Client {
     /// Returns a process that behaves like the program does on `server`, whose clock must have been
     /// started at a [`StartTime`]. The program is first run when the exploration starts.
     pub fn into_process(self, server: &dyn Protocol, seeds: &mut Seeds) -> ProcessSpec {
-        let is_server = self.program.is_server();
         let greeting = Greeting::for_checked_program(server);
         let program = self.program.speaking(protocol_of(greeting.dialect));
         let program = program.with_idle_signal();
@@ -287,7 +302,6 @@ impl Client {
         recording.time.may_fail = self.may_fail;
         let shared = Rc::new(SharedRecording {
             name: self.name.clone(),
-            is_server,
             may_fail: self.may_fail,
             recording: RefCell::new(recording),
         });
@@ -303,7 +317,6 @@ impl Client {
 
 struct SharedRecording {
     name: String,
-    is_server: bool,
     may_fail: bool,
     recording: RefCell<Recording>,
 }
@@ -313,18 +326,8 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().starts()
     }
 
-    fn cutoff(&self) -> Option<Cutoff> {
-        let recording = self.recording.borrow();
-        let is_silent = recording
-            .steps()
-            .all(|step| step.behavior.requests.is_empty());
-        let cutoff = recording.cutoff.clone().or_else(|| {
-            if self.is_server {
-                return http::unexercised(&self.name, &recording, self.may_fail);
-            }
-            is_silent.then(|| describe_silence(&self.name, &recording))
-        });
-        recording.denials.explain(&self.name, cutoff)
+    fn leftovers(&self) -> Vec<Leftover> {
+        leftovers::collect(&self.recording.borrow(), self.may_fail)
     }
 
     fn has_virtual_time(&self) -> bool {
@@ -421,25 +424,6 @@ impl ExternalProgram for SharedRecording {
             .chain(http::notes(name, &recording))
             .collect()
     }
-}
-
-/// Returns the reason for the verdict `incomplete` on a program that never sent a statement.
-fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
-    let behaviors = || recording.steps().map(|step| &step.behavior);
-    if recording.stops_when_idle() {
-        let reason = format!("`{name}` was told that it is idle before it had sent a statement");
-        return Cutoff::new(&reason).hint(START_UP_ADVICE);
-    }
-    let ending = if behaviors().any(|behavior| behavior.exit.is_some()) {
-        "exited"
-    } else {
-        "became idle"
-    };
-    let output = behaviors().flat_map(|behavior| behavior.output.lines());
-    let last = output.filter(|line| !line.trim().is_empty()).last();
-    Cutoff::new(&format!("`{name}` {ending} without sending a statement"))
-        .hint("a program must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
-        .notes(last.map(|line| Note::hint(format!("its last output was: {line}"))))
 }
 
 fn sql_of(request: &ClientRequest) -> &str {

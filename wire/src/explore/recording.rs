@@ -31,9 +31,9 @@ use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
-use rowlock_explorer::Cutoff;
 use rowlock_explorer::runtime::Rewriter;
 use rowlock_model::Value;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
@@ -246,13 +246,9 @@ pub(super) struct Recording {
     /// after a slow reply.
     pub(super) has_timed_out: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
-    pub(super) cutoff: Option<Cutoff>,
+    pub(super) cutoff: Option<Leftover>,
     /// The reason why the program's command cannot be executed, if that is the cause of `cutoff`.
     pub(super) command_error: Option<String>,
-    /// Whether the cause of `cutoff` is that two runs with the same inputs behaved differently.
-    pub(super) is_nondeterministic: bool,
-    /// Whether the cause of `cutoff` is that the program kept sending requests in some run.
-    pub(super) has_endless_history: bool,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
     pub(super) time: TimeFindings,
@@ -298,8 +294,6 @@ impl Recording {
             has_timed_out: false,
             cutoff: None,
             command_error: None,
-            is_nondeterministic: false,
-            has_endless_history: false,
             denials: Denials::default(),
             supervision,
             time: TimeFindings::default(),
@@ -490,9 +484,7 @@ impl Recording {
     /// nondeterministic behavior, the program is not run any further.
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
-            self.cutoff = Some(stop.describe(&self.name, &self.limits));
-            self.is_nondeterministic = matches!(stop, Stop::Differs(..));
-            self.has_endless_history = matches!(stop, Stop::Repeats(_) | Stop::TooLong(_));
+            self.cutoff = Some(stop.leftover(&self.name, &self.limits));
             if let Stop::InvalidCommand(error) = stop {
                 self.command_error = Some(error.clone());
             }

@@ -108,32 +108,6 @@ impl Seeds {
         programs.find_map(|p| Some((p.name.clone(), p.recording.borrow().command_error.clone()?)))
     }
 
-    /// Returns the name of a program that was found to be nondeterministic, but looks like a worker
-    /// that never exits: it has had a timer, and no run has exited. The caller can check it in the
-    /// live mode, which does not need two runs to agree.
-    pub fn unrepeatable_worker(&self) -> Option<String> {
-        let is_worker = |program: &&Rc<SharedRecording>| {
-            let recording = program.recording.borrow();
-            let behaviors = || recording.steps().map(|step| &step.behavior);
-            recording.is_nondeterministic
-                && behaviors().any(|behavior| behavior.next_timer.is_some())
-                && behaviors().all(|behavior| behavior.exit.is_none())
-        };
-        Some(self.programs.values().find(is_worker)?.name.clone())
-    }
-
-    /// Returns the name of a worker that shuts down when it is idle, but has kept sending requests
-    /// without end in some run. For example, two workers may keep making each other's claims fail
-    /// for as long as their statements alternate. The caller can check it in the live mode, whose
-    /// random schedules soon leave such a cycle.
-    pub fn busy_worker(&self) -> Option<String> {
-        let is_busy = |program: &&Rc<SharedRecording>| {
-            let recording = program.recording.borrow();
-            recording.has_endless_history && recording.stops_when_idle()
-        };
-        Some(self.programs.values().find(is_busy)?.name.clone())
-    }
-
     /// Returns the requests and replies of the program `name` from its start up to the step with
     /// this number in the latest search. The trace of a counterexample has the
     /// [number](rowlock_model::inspection::Trace::last_recorded_steps) of each process's last step.

@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rowlock_explorer::Cutoff;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
-use rowlock_model::scope::duration_text;
 use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
 
 use super::recording::{Recording, Sharing};
-use super::waiting::may_be_late;
 
 /// A log, shared by all runs of a program, of what it did outside the simulated database:
 /// operations that the supervisor denied, services that it used without Rowlock scheduling the
@@ -45,33 +43,36 @@ impl Denials {
         log.database = instance.database_use().max(log.database.clone());
     }
 
-    /// Returns why the search is incomplete, if it is. `cutoff` is the reason that the program's
-    /// behavior shows, such as a hang. A denied connection, the use of a SQLite file or the use of
-    /// an unscheduled service is returned instead, because it is the likely cause of that behavior.
-    pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
+    /// Returns a leftover if the program was denied a connection, or has used a SQLite file or an
+    /// unscheduled service. That is the likely cause of any other problem of its runs, such as a
+    /// hang, so the caller reports this leftover first.
+    pub(super) fn leftover(&self, name: &str) -> Option<Leftover> {
         let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.ends_run()) {
-            let cutoff = describe_denial(name, denial);
+            let leftover = describe_denial(name, denial);
             return Some(match &log.database {
-                DatabaseUse::OnlySqlite(file) => cutoff.hint(&format!(
+                DatabaseUse::OnlySqlite(file) => leftover.hint(&format!(
                     "if it has no other database, it {file}; {}",
                     SqliteFile::ADVICE
                 )),
-                _ => cutoff,
+                _ => leftover,
             });
         }
         if let DatabaseUse::OnlySqlite(file) = &log.database {
-            return Some(Cutoff::new(&format!("`{name}` {file}")).hint(SqliteFile::ADVICE));
+            return Some(
+                Leftover::new(LeftoverKind::Uncontrolled, &format!("`{name}` {file}"))
+                    .hint(SqliteFile::ADVICE),
+            );
         }
         if log.unscheduled.is_empty() {
-            return cutoff;
+            return None;
         }
         let addresses = Vec::from_iter(log.unscheduled.iter().cloned()).join(", ");
         let reason =
             format!("`{name}` used a service whose calls Rowlock cannot reorder: {addresses}");
         let scheduled = "only plain HTTP calls to a loopback address are explored; for those, ";
         Some(
-            Cutoff::new(&reason).notes([
+            Leftover::new(LeftoverKind::Uncontrolled, &reason).notes([
                 Note::hint(scheduled).setting(Setting::AllowService, ""),
                 Note::hint("if the service cannot affect the result, ")
                     .setting(Setting::TrustService, ""),
@@ -99,13 +100,17 @@ impl Denials {
 
 /// Returns the reason for the verdict `incomplete`, with advice, after the supervisor has denied
 /// the program `name` an operation that it needs.
-pub(super) fn describe_denial(name: &str, denial: &Denial) -> Cutoff {
+pub(super) fn describe_denial(name: &str, denial: &Denial) -> Leftover {
     let subject = if denial.is_lookup() {
         ", a name server"
     } else {
         ""
     };
-    Cutoff::new(&format!("`{name}` {denial}{subject}")).notes([advise("", denial)])
+    Leftover::new(
+        LeftoverKind::Uncontrolled,
+        &format!("`{name}` {denial}{subject}"),
+    )
+    .notes([advise("", denial)])
 }
 
 fn advise(start: &str, denial: &Denial) -> Note {
@@ -123,53 +128,16 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
-/// Returns notes on what the search has not covered for the program `name`, such as denied network
-/// access or work after its last response. They accompany a verdict without a violation.
+/// Returns notes on what the search has assumed about the program `name`, for example that it does
+/// not need the network. They accompany a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
     notes.extend(recording.denials.note_on_files(name));
-    let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
-    let limits = recording.time.seconds.iter();
-    let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
-    let untried = format!(
-        "was checked with pauses of only some lengths, although its behavior may depend on the \
-         length, so a race that needs a pause of another length may have been missed; the pauses \
-         that were tried ended after {}a deadline, a step of another process or the longest \
-         allowed delay",
-        String::from_iter(lengths)
-    );
-    let assumptions = [
-        (recording.time.has_more, note(&untried)),
-        (
-            recording.steps().any(may_be_late),
-            note(
-                "sleeps and wakes up many times in some runs; once it had done so often, its \
-                 further wake-ups during a pause of another process were skipped",
-            ),
-        ),
-        (
-            recording.steps().any(|step| step.behavior.drops_work),
-            note(
-                "was stopped with work pending after its last response, because its timers kept \
-                 sending statements, as a periodic task does; that later work was not checked",
-            ),
-        ),
-        (
-            recording.has_timed_out,
-            note(
-                "fails or cancels a statement after a timeout in some runs; what follows that was not \
-                 explored",
-            ),
-        ),
-        (
-            recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))),
-            note(
-                "sends the current time as a number, or a value computed from it; those times were \
-                 a few milliseconds ahead of the database server's clock",
-            ),
-        ),
-    ];
-    let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);
-    notes.extend(applicable.map(|(_, note)| note));
+    if recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))) {
+        notes.push(Note::assumption(format!(
+            "`{name}` sends the current time as a number, or a value computed from it; those times \
+             were a few milliseconds ahead of the database server's clock"
+        )));
+    }
     notes
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_oracle::Table;
@@ -248,7 +249,7 @@ impl<'a> FileRun<'a> {
 
 /// Returns the reason why a search without a violation must be reported as incomplete, if Rowlock
 /// could not control the order of some transactions on SQLite.
-fn doubt(file_use: &FileUse) -> Option<String> {
+fn uncontrolled_use(file_use: &FileUse) -> Option<String> {
     if file_use.has_unknown_locking {
         let reason = "the program does not lock its SQLite file in the standard way, so Rowlock \
                       cannot control the order of its transactions; use SQLite's default file \
@@ -333,8 +334,9 @@ impl Execution<'_> {
         if let Some(level) = accesses.needed_level {
             return Err(Halt::Retry(Retry::RefusedLock(level)));
         }
-        if let Some(reason) = doubt(&scheduled.scheduler().file_use) {
-            self.histories.doubt_with(reason);
+        if let Some(reason) = uncontrolled_use(&scheduled.scheduler().file_use) {
+            let leftover = Leftover::new(LeftoverKind::Uncontrolled, &reason);
+            self.histories.leave_out(leftover);
         }
         for process in 0..self.members.len() {
             let instance = self.members[process].instance_mut();

@@ -14,6 +14,7 @@ use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::Trace;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::Event;
 use rowlock_oracle::{Access, KnownTurn, Oracle, Run, judge};
@@ -241,11 +242,10 @@ pub(crate) struct RunRecord {
     /// Whether the proxy has replayed the recorded behavior of some program from earlier runs,
     /// instead of running that program.
     pub(crate) has_reused: bool,
-    /// A reason why the runs so far cannot show that there is no race, for example because a
-    /// program has used a service whose calls Rowlock does not control. It makes a passing search
-    /// `incomplete`, as [`Activity::gap`] does. Unlike that field, it can also come from a serial
-    /// run, and the value of the latest run replaces earlier ones.
-    pub(crate) doubt: Option<String>,
+    /// What all runs so far have left out, for example because a program has used a service whose
+    /// calls Rowlock does not control. Unlike [`Activity::gap`], this includes the serial runs, so
+    /// the value of the latest run replaces earlier ones.
+    pub(crate) leftovers: Vec<Leftover>,
     /// The call stack of each event, if the run [may be reported](RunPlan::may_report).
     pub(crate) stacks: BTreeMap<usize, CallStack>,
     /// The label and the output of each program, if the run [may be reported](RunPlan::may_report).

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::redact;
 use rowlock_model::{ErrorClass, Guarantee, Property, Row, Value};
 use rowlock_oracle::{Access, Oracle, Run};
@@ -249,7 +250,7 @@ impl<'a> Checks<'a> {
                     "the property `{property}` was not checked at some points of a run, \
                      because a table lock blocked its query"
                 );
-                run.activity.add_gap(gap);
+                run.activity.add_gap(LeftoverKind::Uncontrolled, &gap);
                 Ok(Vec::new())
             }
             Err(error) if error.class == ErrorClass::ConnectionLost => {

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
+use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_scenarios::Case;
 
@@ -270,6 +271,7 @@ pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     let activity = &mut record.activity;
     if run.has_timed_cycle {
         activity.add_gap(
+            LeftoverKind::Uncontrolled,
             "statements waited for each other in a deadlock, and timing decided whether a \
              timeout or the server's deadlock check ended it, so the other possibilities were \
              not checked",
@@ -292,7 +294,7 @@ pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     let mut programs = run.members.iter().filter_map(Member::driver);
     record.has_reused = programs.any(|program| program.has_reused);
     record.waits = run.waits;
-    record.doubt = run.histories.doubt();
+    record.leftovers = run.histories.leftovers();
     record.events = std::mem::take(&mut run.events);
 }
 
@@ -319,7 +321,7 @@ fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Optio
         let reason = "a timer fired, such as the end of a sleep or a lock timeout, and the orders \
                       in which it fires earlier were not checked, because timers are not explored \
                       on a real database";
-        run.activity.add_gap(reason);
+        run.activity.add_gap(LeftoverKind::Uncontrolled, reason);
         return Ok(None);
     }
     if is_stuck && let Some(breach) = checks.when_stuck(run) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::http::is_call;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::redact;
 use rowlock_model::sql_text::Verb;
 use rowlock_oracle::{Departure, KnownTurn, SerialFailure, TurnResult, describe_unwritten};
@@ -215,8 +216,9 @@ impl Execution<'_> {
         match turn.departure(&[result], statements, case.database) {
             None => return Ok(true),
             Some(Departure::Unwritten(verb, table)) => {
-                self.histories
-                    .doubt_with(describe_unwritten(title, verb, &table));
+                let reason = describe_unwritten(title, verb, &table);
+                let leftover = Leftover::new(LeftoverKind::Unexercised, &reason);
+                self.histories.leave_out(leftover);
                 return Ok(false);
             }
             Some(Departure::NoWrite) => {

@@ -4,6 +4,7 @@
 use std::any::Any;
 
 use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -106,14 +107,13 @@ impl<'a> StageResults<'a> {
     }
 
     /// Derives the verdict from the `result` of the stages, without regard to the findings after
-    /// which the search has continued. A limit becomes `incomplete`. So does a passing result if
-    /// some orders were skipped, or if a violation could not be reproduced.
+    /// which the search has continued. A limit becomes `incomplete`.
     fn verdict(&self, result: Result<Verdict, Halt>) -> Result<Verdict, Halt> {
         let has_unreproduced = self.findings.has_unreproduced;
-        let verdict = match result {
+        match result {
             Err(Halt::Limit(reason)) => {
                 let varies = self.serial.variation.evidence.is_some();
-                return Ok(self.search.stopped(reason, has_unreproduced || varies));
+                Ok(self.search.stopped(reason, has_unreproduced || varies))
             }
             // Keep the findings if the database server is lost, or if Ctrl-C has caused an error by
             // also ending the programs.
@@ -122,10 +122,19 @@ impl<'a> StageResults<'a> {
                     && (matches!(error, ProxyError::Server(_))
                         || check_interrupt(self.options.interrupt).is_err()) =>
             {
-                return Ok(Verdict::stopped(error.to_string()));
+                Ok(Verdict::stopped(error.to_string()))
             }
-            other => other?,
-        };
+            other => other,
+        }
+    }
+
+    /// Returns what a search that has ended with `verdict` has left out.
+    fn leftovers(&self, verdict: &Verdict) -> Vec<Leftover> {
+        let mut all = self.search.leftovers();
+        // If a limit or an error has stopped the search, that remains the reason of its verdict.
+        if matches!(verdict, Verdict::Incomplete(_)) {
+            all.retain(|leftover| !leftover.rules_out_holds());
+        }
         let is_about_all_orders = matches!(
             verdict,
             Verdict::Holds
@@ -135,17 +144,19 @@ impl<'a> StageResults<'a> {
                         | VacuousReason::NoEvent(_)
                 )
         );
-        Ok(if is_about_all_orders && has_unreproduced {
-            Verdict::stopped(
+        if is_about_all_orders && self.findings.has_unreproduced {
+            all.push(Leftover::new(
+                LeftoverKind::Unreproduced,
                 "one order of the statements gave a wrong result that did not occur again \
                  when that order was repeated (the code may depend on random values, timing \
                  or threads)",
-            )
-        } else if is_about_all_orders && self.options.orders == Orders::Promising {
-            Verdict::stopped("only the few orders of statements that expose most races were tried")
-        } else {
-            verdict
-        })
+            ));
+        }
+        if is_about_all_orders && self.options.orders == Orders::Promising {
+            let reason = "only the few orders of statements that expose most races were tried";
+            all.push(Leftover::new(LeftoverKind::Budget, reason));
+        }
+        all
     }
 
     /// Combines the result of the stages with the findings, the counts and the notes.
@@ -161,6 +172,7 @@ impl<'a> StageResults<'a> {
     ) -> Result<Exploration, Halt> {
         let case = self.options.case;
         let mut exploration = Exploration::new(self.verdict(result)?, scope);
+        exploration.add_leftovers(self.leftovers(&exploration.verdict));
         exploration.counts = self.search.counts.clone();
         let found = Vec::from_iter(self.findings.violations().cloned());
         // A candidate fix is accepted even if an event that a property counts never occurs, so that

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use rowlock_model::ErrorClass;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::verdict::{Counts, Verdict};
 use rowlock_oracle::{Judgment, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
@@ -64,8 +65,8 @@ pub(crate) struct Search<'a> {
     /// [`diverging_keys`].
     diverging_keys: BTreeSet<Arc<str>>,
     warm_ups: u32,
-    /// The latest reason why the runs cannot show that there is no race. See [`RunRecord::doubt`].
-    doubt: Option<String>,
+    /// The [leftovers](RunRecord::leftovers) of the latest run.
+    run_leftovers: Vec<Leftover>,
 }
 
 impl<'a> Search<'a> {
@@ -83,7 +84,7 @@ impl<'a> Search<'a> {
             has_run_lockstep: false,
             diverging_keys: BTreeSet::new(),
             warm_ups: 0,
-            doubt: None,
+            run_leftovers: Vec::new(),
         }
     }
 
@@ -137,8 +138,9 @@ impl<'a> Search<'a> {
             let has_diverging_copies = keys.any(|key| self.unfolding.is_stable(key));
             variation.repeat_suspects(runner, self.options, has_diverging_copies)?;
         }
-        if let Some(reason) = variation.evidence.clone() {
-            self.activity.add_gap(reason);
+        if let Some(reason) = &variation.evidence {
+            self.activity
+                .add_gap(LeftoverKind::Nondeterministic, reason);
         }
         Ok(())
     }
@@ -208,7 +210,7 @@ impl<'a> Search<'a> {
         (options.on_run)(&self.counts);
         let mut run = run?;
         let found = if let Some(gap) = self.translation_gap(serial, &run.activity) {
-            run.activity.add_gap(gap);
+            run.activity.add_gap(LeftoverKind::Uncontrolled, &gap);
             Vec::new()
         } else {
             let judgment = self.judge(runner, serial, &run)?;
@@ -228,7 +230,7 @@ impl<'a> Search<'a> {
         self.counts.waits += run.waits;
         self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
-        self.doubt = run.doubt;
+        self.run_leftovers = run.leftovers;
         if !run.is_cut {
             self.add_path(run.path);
         }
@@ -277,7 +279,8 @@ impl<'a> Search<'a> {
         match serial.instability(&judgment.finding) {
             None => Ok(Some(judgment)),
             Some(reason) if self.options.keeps_going => {
-                self.activity.add_gap(reason);
+                self.activity
+                    .add_gap(LeftoverKind::Nondeterministic, &reason);
                 Ok(None)
             }
             Some(reason) => Err(Halt::Limit(reason)),
@@ -291,7 +294,8 @@ impl<'a> Search<'a> {
             let reason = "the same order of statements had different results in two runs, so the \
                           search may have missed a race (the code may depend on random values, \
                           timing or threads)";
-            self.activity.add_gap(reason);
+            self.activity
+                .add_gap(LeftoverKind::Nondeterministic, reason);
             self.has_diverged = true;
         }
         if size(&self.unfolding) != before {
@@ -301,20 +305,26 @@ impl<'a> Search<'a> {
         self.counts.terminal_states += 1;
     }
 
-    /// Returns the verdict, apart from any findings, on the assumption that no order remains.
+    /// Returns what the runs so far have left out.
+    pub(super) fn leftovers(&self) -> Vec<Leftover> {
+        let runs = SearchStage::AfterRuns(self.counts.executions);
+        let gap = self.activity.gap.clone().or_else(|| {
+            let reason = self.rejected_request()?;
+            Some(Leftover::new(LeftoverKind::Unexercised, &reason))
+        });
+        let mut all = self.run_leftovers.clone();
+        all.extend(gap.map(|gap| gap.at(runs)));
+        all
+    }
+
+    /// Returns whether the runs so far have left out something that rules out the verdict `holds`.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.leftovers().iter().any(Leftover::rules_out_holds)
+    }
+
+    /// Returns the verdict, apart from any findings and [leftovers](Self::leftovers), on the
+    /// assumption that no order remains.
     pub(super) fn verdict(&self) -> Verdict {
-        if let Some(doubt) = self.doubt.clone() {
-            return Verdict::Incomplete(IncompleteReason::Program(doubt));
-        }
-        if let Some(gap) = self
-            .activity
-            .gap
-            .clone()
-            .or_else(|| self.rejected_request())
-        {
-            let runs = SearchStage::AfterRuns(self.counts.executions);
-            return Verdict::Incomplete(IncompleteReason::Program(gap).at(runs));
-        }
         let has_occurred = |property| self.activity.exercised.contains(&property);
         vacuity(self.facts())
             .or_else(|| self.options.case.unexercised_property(has_occurred))
@@ -328,7 +338,8 @@ impl<'a> Search<'a> {
     pub(super) fn stopped(&self, reason: String, has_unrepeatable: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.counts.executions);
         let reason = IncompleteReason::Stopped(reason).at(runs);
-        let is_sound = self.verdict() == Verdict::Holds && !has_unrepeatable;
+        let is_sound =
+            self.verdict() == Verdict::Holds && !self.is_incomplete() && !has_unrepeatable;
         Verdict::Incomplete(match BOUNDS[..self.completed_bounds].last() {
             Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
             _ => reason,

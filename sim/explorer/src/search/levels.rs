@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 use rowlock_engine::interrupt;
 use rowlock_model::Property;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::scope::{DelayLevel, duration_text};
@@ -249,8 +250,8 @@ impl ActiveExploration {
                 run.in_passes(&mut |run| {
                     let mut found = search(run, progress)?;
                     if run.refusals() > refusals && !is_finding(found.as_mut()) {
-                        found.as_mut().verdict =
-                            Verdict::stopped("limit on program runs".to_owned());
+                        let spent = Leftover::new(LeftoverKind::Budget, "limit on program runs");
+                        found.as_mut().add_leftovers([spent]);
                     }
                     Ok(found)
                 })

@@ -108,7 +108,11 @@ impl ActiveExploration {
             });
             // Another plan can lead a process to other code, such as a sleep before a retry.
             match &found {
-                Ok(found) => exploration.scope.add_used(&found.scope),
+                Ok(found) => {
+                    exploration.scope.add_used(&found.scope);
+                    let omissions = found.scope.omissions.iter().cloned();
+                    exploration.scope.omissions.extend(omissions);
+                }
                 Err(_) => exploration.scope.unused.clear(),
             }
             let is_violated = |found: &Exploration| found.verdict.violation().is_some();
@@ -121,7 +125,11 @@ impl ActiveExploration {
             }
             coverage.states += found.as_ref().map_or(0, |found| found.counts.states);
             if plan.is_delayed_purge() {
-                let mut verdict = found?.verdict;
+                let Exploration {
+                    mut verdict,
+                    leftovers,
+                    ..
+                } = found?;
                 match &mut verdict {
                     Verdict::Holds | Verdict::Vacuous(_) => {
                         coverage.delayed_purge = true;
@@ -145,6 +153,7 @@ impl ActiveExploration {
                     Verdict::Unsupported(_) => {}
                 }
                 exploration.verdict = verdict;
+                exploration.leftovers = leftovers;
                 return Ok(());
             }
             let reason = match found.map(|found| found.verdict) {

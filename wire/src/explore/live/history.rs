@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use rowlock_engine::protocol::ClientReply;
 use rowlock_engine::splitmix;
-use rowlock_explorer::Cutoff;
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::leftover::Leftover;
 use rowlock_program::{Files, Program, seed};
 
 use super::SeriesSeed;
@@ -96,7 +96,7 @@ pub(super) struct Histories {
     /// without a preceding timeout or lost connection.
     pub(super) ends_by_itself: bool,
     /// The first reason why a run could not go on.
-    pub(super) cutoff: Option<Cutoff>,
+    pub(super) cutoff: Option<Leftover>,
     pub(super) denials: Denials,
 }
 
@@ -280,7 +280,7 @@ impl Histories {
     }
 
     fn cut_off(&mut self, stop: &Stop) {
-        let cutoff = stop.describe(&self.client.name, &self.client.limits);
+        let cutoff = stop.leftover(&self.client.name, &self.client.limits);
         self.cutoff.get_or_insert(cutoff);
     }
 

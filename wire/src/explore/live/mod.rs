@@ -21,8 +21,9 @@ use std::rc::Rc;
 
 use rowlock_engine::protocol::Protocol;
 use rowlock_explorer::runtime::RequestOrigin;
-use rowlock_explorer::{Cutoff, LiveProgram, ProcessSpec};
+use rowlock_explorer::{LiveProgram, ProcessSpec};
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
 use rowlock_program::Program;
 
@@ -114,10 +115,10 @@ impl LiveProgram for Shared {
         self.0.borrow().runs
     }
 
-    fn cutoff(&self) -> Option<Cutoff> {
+    fn leftover(&self) -> Option<Leftover> {
         let histories = self.0.borrow();
-        let cutoff = histories.cutoff.clone();
-        histories.denials.explain(&histories.client.name, cutoff)
+        let outside = histories.denials.leftover(&histories.client.name);
+        outside.or_else(|| histories.cutoff.clone())
     }
 
     fn notes(&self) -> Vec<Note> {

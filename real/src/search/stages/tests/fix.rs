@@ -162,6 +162,9 @@ fn a_trial_survives_a_retry_but_does_not_hold_after_a_limit_or_a_gap() {
         );
     }
     let mut runner = twice(LOCKED_UPDATE);
-    runner.edit = |run, _| run.activity.add_gap("a timer fired");
+    runner.edit = |run, _| {
+        run.activity
+            .add_gap(LeftoverKind::Uncontrolled, "a timer fired")
+    };
     assert_eq!(why_incomplete(&runner.try_fix(None, &[])), "a timer fired");
 }

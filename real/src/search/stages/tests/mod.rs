@@ -24,6 +24,7 @@ use rowlock_model::Property;
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::observed::Observed;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};

@@ -176,7 +176,10 @@ fn a_limit_reports_the_bound_that_has_been_completed() {
         assert_eq!(completed_bound(&verdict), bound, "{completed_runs}");
 
         let mut with_gap = stopping();
-        with_gap.edit = |run, _| run.activity.add_gap("a timer fired");
+        with_gap.edit = |run, _| {
+            run.activity
+                .add_gap(LeftoverKind::Uncontrolled, "a timer fired")
+        };
         assert_eq!(completed_bound(&with_gap.check().verdict), None);
     }
 }
@@ -234,16 +237,28 @@ fn a_search_gives_up_on_an_order_that_never_adds_anything() {
 }
 
 #[test]
-fn a_gap_in_one_run_or_a_doubt_rules_out_holds() {
+fn a_leftover_of_one_run_or_of_the_programs_rules_out_holds() {
+    fn leftover() -> Leftover {
+        Leftover::new(LeftoverKind::Uncontrolled, "the reason")
+    }
     let edits: [Edit; 2] = [
-        |run, _| run.activity.gap = run.path.is_lockstep.then(|| "the reason".to_owned()),
-        |run, _| run.doubt = Some("the reason".to_owned()),
+        |run, _| run.activity.gap = run.path.is_lockstep.then(leftover),
+        |run, _| run.leftovers = vec![leftover()],
     ];
     for edit in edits {
         let mut runner = twice(ATOMIC_UPDATE);
         runner.edit = edit;
         assert_eq!(why_incomplete(&runner.check().verdict), "the reason");
     }
+}
+
+#[test]
+fn a_leftover_that_restricts_the_scope_permits_holds() {
+    let mut runner = twice(ATOMIC_UPDATE);
+    runner.edit = |run, _| run.leftovers = vec![Leftover::idle_stop()];
+    let found = runner.check();
+    assert_eq!(found.verdict, Verdict::Holds);
+    assert!(found.scope.to_string().contains("workers stop when idle"));
 }
 
 #[test]

@@ -87,13 +87,14 @@ impl GlobalState {
         race.serial_results.looping.clone_from(&found.looping);
         // If a run of a program was abandoned, a correct outcome may be missing, so no comparison
         // is made.
-        let mut programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
-        let cutoff = programs.find_map(|program| program.cutoff());
-        match (found.into_complete(), cutoff) {
+        let programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
+        let mut leftovers = programs.flat_map(|program| program.leftovers());
+        let incomplete = leftovers.find_map(|leftover| leftover.reason());
+        match (found.into_complete(), incomplete) {
             (Err(reason), _) => race.serial_results.shortfall = Some(reason),
-            (_, Some(cutoff)) => {
+            (_, Some(reason)) => {
                 race.serial_results.shortfall =
-                    Some(VacuousReason::NotExercised(cutoff.reason.to_string()));
+                    Some(VacuousReason::NotExercised(reason.to_string()));
             }
             (Ok((runs, steps)), None) => self.learn_oracle(runs, &steps)?,
         }

@@ -202,11 +202,13 @@ impl<'a> SeriesRun<'a> {
                 error.message
             )
         });
-        let cutoff = self.programs().find_map(LiveProgram::cutoff);
+        // An interrupt also ends the programs, which is not their fault.
+        let leftover = self.programs().find_map(LiveProgram::leftover);
+        let leftover = leftover.filter(|_| !interrupt::is_pending());
         let mut counts = self.run.counts();
-        let verdict = match (halt, cutoff) {
-            (Some(Halt::Error(error)), _) => return Err(*error),
-            (Some(Halt::Failed(failure)), _) => {
+        let verdict = match halt {
+            Some(Halt::Error(error)) => return Err(*error),
+            Some(Halt::Failed(failure)) => {
                 let failure = self.shrink(*failure, plans)?;
                 self.run.global.undo_to(self.initial.0);
                 let violation = self.run.counterexample(&failure.path)?;
@@ -217,17 +219,8 @@ impl<'a> SeriesRun<'a> {
                 notes.extend(invalid_sql.map(Note::coverage));
                 violation.into()
             }
-            (Some(Halt::Inconclusive(verdict)), _)
-                if matches!(*verdict, Verdict::Unsupported(_)) =>
-            {
-                *verdict
-            }
-            (_, Some(cutoff)) if !interrupt::is_pending() => {
-                notes = cutoff.notes;
-                Verdict::Incomplete(cutoff.reason)
-            }
-            (Some(Halt::Inconclusive(verdict)), _) => *verdict,
-            (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
+            Some(Halt::Inconclusive(verdict)) => *verdict,
+            None | Some(Halt::Discarded(_)) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
                 None if 2 * tally.counts.episodes < u64::from(series.episodes) => Verdict::stopped(
                     "most random runs (episodes) were not counted, because Rowlock had delayed \
@@ -253,6 +246,7 @@ impl<'a> SeriesRun<'a> {
         let mut found = Exploration::new(verdict, self.run.scope.clone());
         found.counts = counts;
         found.notes = notes;
+        found.add_leftovers(leftover);
         Ok((found, key_steps))
     }
 

@@ -1,0 +1,277 @@
+//! The runs that a search has left out, and what follows from that for its result.
+//!
+//! A limit may end a run or a search, but the result must then say so. The code that gives up on a
+//! run therefore returns a [`Leftover`], and does not change the verdict itself.
+//! [`Exploration::add_leftovers`] decides for both backends whether the leftover makes the verdict
+//! `incomplete`, or only restricts what the verdict `holds` claims.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Guarantee;
+use crate::inconclusive::{IncompleteReason, SearchStage};
+use crate::note::Note;
+use crate::verdict::{Exploration, Verdict};
+
+/// Why a search has left out some runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LeftoverKind {
+    /// The search has used up its time or its runs, or the user has interrupted it.
+    Budget,
+    /// A program keeps sleeping and waking up instead of exiting, as a worker that polls does.
+    Wakeups,
+    /// A program keeps sending requests in some run, as two processes do that keep making each
+    /// other retry.
+    Endless,
+    /// Two runs that received the same inputs behaved differently.
+    Nondeterministic,
+    /// One run had a wrong result, which did not recur when its order was repeated.
+    Unreproduced,
+    /// A process did something that the search cannot follow or schedule. For example, a program
+    /// hung, or used a service whose calls cannot be reordered.
+    Uncontrolled,
+    /// No run has reached the code under test. For example, a program never sent a statement.
+    Unexercised,
+    /// A worker was told that it is idle, and has shut down before its later polls.
+    IdleStop,
+    /// An HTTP server was stopped after its last response, although its timers had more work.
+    PendingWork,
+    /// A program failed or canceled a statement because the search had delayed a reply, and that
+    /// run was not continued.
+    AfterTimeout,
+    /// Some pauses of a process were not tried, or the wake-ups of another process during a pause
+    /// were skipped.
+    Pauses,
+}
+
+/// The part of a result that states a leftover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StatedIn {
+    /// The verdict is `incomplete`, and the text of the leftover is its reason.
+    Verdict,
+    /// The text of the leftover is a clause of the scope.
+    Scope,
+    /// The text of the leftover is a note beside a verdict without a violation.
+    Note,
+}
+
+impl LeftoverKind {
+    fn stated_in(self) -> StatedIn {
+        match self {
+            LeftoverKind::Budget
+            | LeftoverKind::Wakeups
+            | LeftoverKind::Endless
+            | LeftoverKind::Nondeterministic
+            | LeftoverKind::Unreproduced
+            | LeftoverKind::Uncontrolled
+            | LeftoverKind::Unexercised => StatedIn::Verdict,
+            LeftoverKind::IdleStop => StatedIn::Scope,
+            LeftoverKind::PendingWork | LeftoverKind::AfterTimeout | LeftoverKind::Pauses => {
+                StatedIn::Note
+            }
+        }
+    }
+}
+
+/// Some runs that a search has left out, with an explanation for the user. Decisions depend on
+/// [`kind`](Self::kind) and [`worker`](Self::worker), and never on the explanation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leftover {
+    /// Why the runs were left out.
+    pub kind: LeftoverKind,
+    /// The name of the program whose runs were left out, if that program behaves like a worker,
+    /// which waits for more work instead of exiting.
+    pub worker: Option<String>,
+    text: String,
+    stage: Option<SearchStage>,
+    notes: Vec<Note>,
+}
+
+impl Leftover {
+    /// Creates a leftover with its explanation. Depending on `kind`, the first line of `text`
+    /// becomes the reason of the verdict `incomplete`, a clause of the scope, or a note. Any further
+    /// lines, such as those of a quoted error, become [hints](Self::hint).
+    pub fn new(kind: LeftoverKind, text: &str) -> Leftover {
+        let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+        let leftover = Leftover {
+            kind,
+            worker: None,
+            text: first.to_owned(),
+            stage: None,
+            notes: Vec::new(),
+        };
+        leftover.hint(rest)
+    }
+
+    /// Creates the leftover of a search in which a worker has shut down when it was told that it is
+    /// idle.
+    pub fn idle_stop() -> Leftover {
+        let clause = "workers stop when idle, so no later polls or retries";
+        Leftover::new(LeftoverKind::IdleStop, clause)
+    }
+
+    /// Adds a note with advice for each line of `text`.
+    #[must_use]
+    pub fn hint(self, text: &str) -> Leftover {
+        self.notes(text.lines().map(Note::hint))
+    }
+
+    /// Adds notes, which are shown unless the search has found a violation.
+    #[must_use]
+    pub fn notes(mut self, notes: impl IntoIterator<Item = Note>) -> Leftover {
+        self.notes.extend(notes);
+        self
+    }
+
+    /// Records how far the search has come, which the reason of the verdict then states.
+    #[must_use]
+    pub fn at(mut self, stage: SearchStage) -> Leftover {
+        self.stage = Some(stage);
+        self
+    }
+
+    /// Returns whether a search with this leftover is `incomplete` unless it finds a violation.
+    pub fn rules_out_holds(&self) -> bool {
+        self.kind.stated_in() == StatedIn::Verdict
+    }
+
+    /// Returns the reason of the verdict `incomplete`, or `None` if this leftover does not [rule out
+    /// `holds`](Self::rules_out_holds).
+    pub fn reason(&self) -> Option<IncompleteReason> {
+        if !self.rules_out_holds() {
+            return None;
+        }
+        let text = self.text.clone();
+        let reason = match self.kind {
+            LeftoverKind::Budget | LeftoverKind::Unreproduced => IncompleteReason::Stopped(text),
+            _ => IncompleteReason::Program(text),
+        };
+        Some(match self.stage.clone() {
+            Some(stage) => reason.at(stage),
+            None => reason,
+        })
+    }
+}
+
+impl Exploration {
+    /// Records what the search has left out, and weakens its result accordingly. Call this before
+    /// [`add_violations`](Self::add_violations).
+    ///
+    /// The first of `leftovers` that [rules out `holds`](Leftover::rules_out_holds) makes the verdict
+    /// `incomplete`, and its notes replace all others. If there is none, a verdict without a
+    /// violation gets the notes of all leftovers. The scope gets their clauses in either case.
+    ///
+    /// A violation, a finding for review or an unsupported feature is kept, because it does not
+    /// depend on the missing runs. The exception is a violation of `can finish`: a process whose
+    /// run was abandoned never finishes, so the violation may be due to that alone.
+    pub fn add_leftovers(&mut self, leftovers: impl IntoIterator<Item = Leftover>) {
+        let leftovers = Vec::from_iter(leftovers);
+        let is_conclusive = match &self.verdict {
+            Verdict::Violated(violation) => violation.property != Guarantee::CanFinish,
+            Verdict::Review(_) | Verdict::Unsupported(_) => true,
+            Verdict::Holds | Verdict::Vacuous(_) | Verdict::Incomplete(_) => false,
+        };
+        let mut all = leftovers.iter();
+        if !is_conclusive
+            && let Some((reason, notes)) = all.find_map(|l| Some((l.reason()?, &l.notes)))
+        {
+            self.verdict = Verdict::Incomplete(reason);
+            self.notes.clone_from(notes);
+        }
+        let has_passed = matches!(self.verdict, Verdict::Holds | Verdict::Vacuous(_));
+        for leftover in &leftovers {
+            let stated_in = leftover.kind.stated_in();
+            if stated_in == StatedIn::Scope {
+                self.scope.omissions.insert(leftover.text.clone());
+            }
+            if has_passed {
+                let own = (stated_in == StatedIn::Note).then(|| Note::assumption(&leftover.text));
+                self.notes.extend(own);
+                self.notes.extend_from_slice(&leftover.notes);
+            }
+        }
+        self.leftovers.extend(leftovers);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::FindingKind;
+    use crate::inconclusive::VacuousReason;
+    use crate::scope::Scope;
+    use crate::verdict::Violation;
+    use crate::verdict::tests::violation;
+
+    /// Returns the result of a search that has one note of its own.
+    fn conclude(verdict: Verdict, leftovers: &[Leftover]) -> Exploration {
+        let mut found = Exploration::new(verdict, Scope::default());
+        found.notes.push(Note::coverage("own"));
+        found.add_leftovers(leftovers.to_vec());
+        assert_eq!(found.leftovers, leftovers);
+        found
+    }
+
+    fn notes(found: &Exploration) -> Vec<String> {
+        found.notes.iter().map(Note::to_string).collect()
+    }
+
+    fn hang() -> Leftover {
+        Leftover::new(LeftoverKind::Uncontrolled, "it hangs\nits output").hint("let it exit")
+    }
+
+    #[test]
+    fn the_first_leftover_that_rules_out_holds_gives_the_reason_and_the_notes() {
+        let leftovers = [
+            Leftover::new(LeftoverKind::Pauses, "some pauses"),
+            hang().at(SearchStage::AfterRuns(3)),
+            Leftover::new(LeftoverKind::Budget, "time limit"),
+        ];
+        for verdict in [
+            Verdict::Holds,
+            Verdict::Vacuous(VacuousReason::NoContention),
+            Verdict::Incomplete(IncompleteReason::Undecided),
+        ] {
+            let found = conclude(verdict, &leftovers);
+            let text = found.verdict.to_string();
+            assert_eq!(text, "incomplete: it hangs, after 3 runs");
+            assert_eq!(notes(&found), ["its output", "let it exit"]);
+        }
+    }
+
+    #[test]
+    fn a_pass_states_the_other_leftovers_in_its_scope_or_its_notes() {
+        let leftovers = [
+            Leftover::new(LeftoverKind::IdleStop, "no later polls").hint("poll once more"),
+            Leftover::new(LeftoverKind::IdleStop, "no later polls"),
+            Leftover::new(LeftoverKind::AfterTimeout, "it timed out"),
+        ];
+        let found = conclude(Verdict::Holds, &leftovers);
+        assert_eq!(found.verdict, Verdict::Holds);
+        assert_eq!(found.scope.to_string().matches("no later polls").count(), 1);
+        assert_eq!(notes(&found), ["own", "poll once more", "it timed out"]);
+    }
+
+    #[test]
+    fn a_violation_stands_unless_an_abandoned_run_can_cause_it() {
+        let leftovers = [Leftover::new(LeftoverKind::Pauses, "some pauses"), hang()];
+        let race = violation(FindingKind::Failed);
+        let found = conclude(race.clone().into(), &leftovers);
+        assert_eq!(found.verdict.violation(), Some(&race));
+        assert_eq!(notes(&found), ["own"]);
+
+        let unfinished = Violation {
+            property: Guarantee::CanFinish.into(),
+            ..race
+        };
+        let found = conclude(Verdict::Violated(Box::new(unfinished)), &leftovers);
+        assert_eq!(found.verdict.to_string(), "incomplete: it hangs");
+    }
+
+    #[test]
+    fn a_spent_budget_is_a_limit_and_no_fault_of_the_program() {
+        let spent = Leftover::new(LeftoverKind::Budget, "time limit");
+        let found = conclude(Verdict::Holds, &[spent]);
+        assert_eq!(found.verdict, Verdict::stopped("time limit"));
+    }
+}

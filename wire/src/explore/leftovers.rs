@@ -1,0 +1,105 @@
+//! Derives from the recording of a program what the search has left out.
+
+use rowlock_model::leftover::{Leftover, LeftoverKind};
+use rowlock_model::note::Note;
+use rowlock_model::scope::duration_text;
+use rowlock_program::START_UP_ADVICE;
+
+use super::http;
+use super::recording::Recording;
+use super::waiting::may_be_late;
+
+/// Returns everything that the searches with this recording have left out. The likeliest cause of
+/// an incomplete search comes first. `may_fail` is whether the program is allowed to fail.
+pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
+    let mut all = Vec::from_iter(recording.denials.leftover(&recording.name));
+    all.extend(abandoned_run(recording).or_else(|| unexercised(recording, may_fail)));
+    all.extend(recording.stops_when_idle().then(Leftover::idle_stop));
+    all.extend(unexplored_times(recording));
+    all
+}
+
+/// Returns the leftover of the first run that could not be continued, and records in it whether
+/// the program is a worker.
+fn abandoned_run(recording: &Recording) -> Option<Leftover> {
+    let mut leftover = recording.cutoff.clone()?;
+    let behaviors = || recording.steps().map(|step| &step.behavior);
+    let is_worker = match leftover.kind {
+        LeftoverKind::Wakeups => true,
+        // Any other program may simply have a loop that retries forever.
+        LeftoverKind::Endless => recording.stops_when_idle(),
+        LeftoverKind::Nondeterministic => {
+            behaviors().any(|behavior| behavior.next_timer.is_some())
+                && behaviors().all(|behavior| behavior.exit.is_none())
+        }
+        _ => false,
+    };
+    leftover.worker = is_worker.then(|| recording.name.clone());
+    Some(leftover)
+}
+
+/// Returns a leftover if no run has reached the code under test.
+fn unexercised(recording: &Recording, may_fail: bool) -> Option<Leftover> {
+    let name = &recording.name;
+    if recording.is_server() {
+        return http::unexercised(name, recording, may_fail);
+    }
+    let behaviors = || recording.steps().map(|step| &step.behavior);
+    if behaviors().any(|behavior| !behavior.requests.is_empty()) {
+        return None;
+    }
+    if recording.stops_when_idle() {
+        let reason = format!("`{name}` was told that it is idle before it had sent a statement");
+        return Some(Leftover::new(LeftoverKind::Unexercised, &reason).hint(START_UP_ADVICE));
+    }
+    let ending = if behaviors().any(|behavior| behavior.exit.is_some()) {
+        "exited"
+    } else {
+        "became idle"
+    };
+    let output = behaviors().flat_map(|behavior| behavior.output.lines());
+    let last = output.filter(|line| !line.trim().is_empty()).last();
+    let reason = format!("`{name}` {ending} without sending a statement");
+    let leftover = Leftover::new(LeftoverKind::Unexercised, &reason)
+        .hint("a program must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
+        .notes(last.map(|line| Note::hint(format!("its last output was: {line}"))));
+    Some(leftover)
+}
+
+/// Returns the leftovers that concern the pauses, timers and timeouts of the program.
+fn unexplored_times(recording: &Recording) -> Vec<Leftover> {
+    let limits = recording.time.seconds.iter();
+    let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
+    let untried = format!(
+        "was checked with pauses of only some lengths, although its behavior may depend on the \
+         length, so a race that needs a pause of another length may have been missed; the pauses \
+         that were tried ended after {}a deadline, a step of another process or the longest \
+         allowed delay",
+        String::from_iter(lengths)
+    );
+    let candidates = [
+        (recording.time.has_more, LeftoverKind::Pauses, &*untried),
+        (
+            recording.steps().any(may_be_late),
+            LeftoverKind::Pauses,
+            "sleeps and wakes up many times in some runs; once it had done so often, its further \
+             wake-ups during a pause of another process were skipped",
+        ),
+        (
+            recording.steps().any(|step| step.behavior.drops_work),
+            LeftoverKind::PendingWork,
+            "was stopped with work pending after its last response, because its timers kept \
+             sending statements, as a periodic task does; that later work was not checked",
+        ),
+        (
+            recording.has_timed_out,
+            LeftoverKind::AfterTimeout,
+            "fails or cancels a statement after a timeout in some runs; what follows that was not \
+             explored",
+        ),
+    ];
+    let applicable = candidates.into_iter().filter(|(applies, ..)| *applies);
+    applicable
+        .map(|(_, kind, text)| Leftover::new(kind, &format!("`{}` {text}", recording.name)))
+        .collect()
+}
