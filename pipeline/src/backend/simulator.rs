@@ -29,9 +29,9 @@ use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt, origin};
-use crate::simulation::attempt::calls_for_clock_advance;
 use crate::simulation::live::enqueue_hint;
-use crate::simulation::programs::{Programs, load as load_programs, resume};
+use crate::simulation::next::calls_for_clock_advance;
+use crate::simulation::programs::{Loaded, load as load_programs};
 use crate::{
     BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
     VacuousReason, Value, Verdict, Violation, supervise,
@@ -187,15 +187,10 @@ impl Backend for Simulator<'_> {
             is_imported,
             ..
         } = *selected;
-        let mut attempt = match trials.loaded {
-            // Continue with the recorded program runs from the comparison above, so that they need
-            // not be repeated.
-            Some((db, programs)) => {
-                let loaded = (db, programs, trials.seeds);
-                resume(scenario, case, is_imported, &explore, loaded, on_progress)
-            }
-            None => attempt(scenario, case, is_imported, &explore, on_progress),
-        };
+        // Continue with the recorded program runs from the comparison above, so that they need not
+        // be repeated.
+        let prepared = trials.loaded.map(|loaded| (loaded, trials.seeds));
+        let mut attempt = attempt(scenario, case, is_imported, &explore, prepared, on_progress);
         let CaseOutcome::Done(found, _) = &mut attempt.outcome else {
             return Ok(attempt);
         };
@@ -371,7 +366,7 @@ struct SimulatorTrials<'a> {
     options: ExploreOptions,
     /// The simulated server in its state after the setup, and the programs. It is `None` until they
     /// are first needed.
-    loaded: Option<(BoxedEngine, Programs)>,
+    loaded: Option<Loaded>,
     seeds: Seeds,
     /// The maximum number of program starts in all trials together.
     runs_max: u64,
@@ -412,11 +407,10 @@ impl<'a> SimulatorTrials<'a> {
             // would make every later search incomplete.
             if self.loaded.is_none() || self.seeds.is_cut_off() {
                 let path = &self.selected.scenario.source.path;
-                let mut db = simulator(case);
                 let is_imported = self.selected.is_imported;
                 let seeds = &mut self.seeds;
-                let loaded = load_programs(path, case, is_imported, &self.options, &mut db, seeds);
-                self.loaded = Some((db, loaded.ok()?));
+                let loaded = load_programs(path, case, is_imported, &self.options, seeds);
+                self.loaded = Some(loaded.ok()?);
             }
             let left = self.runs_max.saturating_sub(self.seeds.runs());
             self.seeds.allow_runs(left);

@@ -17,10 +17,10 @@ use rowlock_scenarios::scenario::Expectation;
 
 use super::suite::{self, Search, SelectedCase};
 use super::{
-    Attempt, Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
+    Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
     ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
 };
-use crate::backend::{Backend, SearchContext, SearchOptions, Simulator};
+use crate::backend::{Backend, SearchContext, SearchOptions};
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
 use crate::report::{CaseResult, Diagnostic};
@@ -97,7 +97,7 @@ impl<'a> Checker<'a> {
         let completed =
             supervise::catch(|| match (self.config.needs_real(selected.case), search) {
                 (false, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
-                (false, Some(search)) => self.add_attempt_or_older(selected, search, &mut report),
+                (false, Some(search)) => self.add_search(selected, search, &mut report),
                 (true, _) => self.explore_on_server(selected, &mut report),
             });
         if let Err(failure) = completed.flatten() {
@@ -105,34 +105,6 @@ impl<'a> Checker<'a> {
         }
         self.config.html.finish_case(&report);
         report
-    }
-
-    /// Adds the outcome of a search on the simulator that took `elapsed` to `report`. Then
-    /// cross-checks or confirms it on a real server if that is wanted, runs the pinned schedules,
-    /// and tries fixes.
-    pub(super) fn add_simulated(
-        &mut self,
-        selected: &SelectedCase<'_>,
-        attempt: Attempt,
-        elapsed: Duration,
-        report: &mut CaseReport,
-    ) -> Result<(), Failure> {
-        // The search may have raised the bound on clock advances by itself. Replays and fixes need
-        // the same bound.
-        let mut case = selected.case.clone();
-        if let CaseOutcome::Done(found, _) = &attempt.outcome {
-            case.bounds.clock = case.bounds.clock.max(found.bounds.clock);
-        }
-        let selected = &SelectedCase {
-            case: &case,
-            ..selected.clone()
-        };
-        if self.add_cross_checked(selected, attempt, elapsed, report)? {
-            let mut backend = Simulator::new(self.context(selected), &[]);
-            let options = SearchOptions::of_check(self.config, selected.case);
-            self.follow_up(&mut backend, selected, &options, elapsed, report);
-        }
-        Ok(())
     }
 
     /// Does what follows the search in `report`, which has taken `elapsed` on `backend`: confirms its

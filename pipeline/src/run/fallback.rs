@@ -15,10 +15,11 @@ use rowlock_scenarios::scenario::{Expectation, Process, Step};
 
 use super::check::Checker;
 use super::real::{interruption, temporary_target};
-use super::suite::{self, SelectedCase};
+use super::recheck::CaseState;
+use super::suite::SelectedCase;
 use super::{
-    Attempt, Case, CaseOutcome, CheckOptions, Failure, RealServer, Rejected, ReplayHints, Setup,
-    Source, schedule_file_name,
+    Attempt, Case, CaseOutcome, CheckOptions, Failure, Rejected, ReplayHints, Setup, Source,
+    schedule_file_name,
 };
 use crate::backend::{SearchOptions, ServerCase};
 use crate::output::file::{self, Access};
@@ -33,83 +34,72 @@ pub(super) const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
 /// The maximum width of the simulator's error in a note.
 const REASON_WIDTH_MAX: usize = 240;
 
+/// Returns whether a real server can take over a case whose SQL the simulator has rejected.
+pub(super) fn may_help(case: &Case) -> bool {
+    // The proxy runs no SQL steps on SQLite.
+    case.expect != Expectation::Unsupported && case.database != Dialect::Sqlite
+}
+
 impl Checker<'_> {
-    /// Completes the report of a case whose search on the simulator has ended in `attempt`, with the
-    /// help of a server if the simulator has rejected its SQL.
-    pub(super) fn add_attempt(
-        &mut self,
-        selected: &SelectedCase<'_>,
-        (mut attempt, mut elapsed): (Attempt, Duration),
-        report: &mut CaseReport,
-    ) -> Result<(), Failure> {
-        let Some(mut reason) = describe(&attempt).filter(|_| self.may_fall_back(selected.case))
-        else {
-            return self.add_simulated(selected, attempt, elapsed, report);
+    /// Runs the setup that the simulator has rejected on a temporary server, and searches on the
+    /// simulator from a dump of the result. Adopts that search unless the dump is rejected too.
+    pub(super) fn try_imported_setup(&mut self, state: &mut CaseState<'_>) {
+        let progress = self.progress;
+        let time_limit = Duration::from_millis(self.config.explore.limits.time_ms);
+        let Some(proxy) = self.proxy_for(state) else {
+            return;
         };
-        let mut obstacle = self.temporary_proxy(selected.case).err();
-        let is_required = self.config.real_server == RealServer::Always;
-        if let Some(missing) = obstacle.take_if(|_| is_required) {
-            self.add_outcome(selected, attempt.outcome, None, elapsed, report);
-            return Err(missing);
-        }
-        if obstacle.is_none() && attempt.rejected == Rejected::Setup {
-            match self.import_setup(selected.case) {
-                Ok((case, server)) => {
-                    let imported = SelectedCase {
-                        case: &case,
-                        is_imported: true,
-                        ..selected.clone()
-                    };
-                    let search = suite::search_alone(self.config, &imported, self.progress);
-                    let (mut second, duration) = search.expect("the case has been searched before");
-                    elapsed += duration;
-                    match describe(&second) {
-                        None => {
-                            self.note_import(&imported, &server, &reason, &mut second.outcome);
-                            return self.add_simulated(&imported, second, elapsed, report);
-                        }
-                        Some(_) if second.rejected == Rejected::Setup => {}
-                        Some(later) => {
-                            attempt = second;
-                            reason = later;
-                        }
+        progress.announce("running the setup on a real server");
+        let server = proxy.version();
+        let reason = state.objection.clone().unwrap_or_default();
+        match proxy.import_setup(&state.case, &interruption(time_limit)) {
+            Ok(case) => {
+                let mut second = self.search_variant(state, &case, true);
+                match second.rejected {
+                    Rejected::Nothing => {
+                        state.case = case;
+                        state.is_imported = true;
+                        self.note_import(&state.selected(), &server, &reason, &mut second.outcome);
+                        return state.adopt(second);
                     }
+                    Rejected::Setup => {}
+                    // The server that takes over needs the original setup, so the case stays.
+                    Rejected::Statement => state.adopt(second),
                 }
-                Err(ProxyError::Unsupported(cause)) => {
-                    reason += &format!(
-                        "; the database that the setup creates on a real server cannot be imported into the simulator, because {cause}"
-                    );
-                }
-                Err(ProxyError::Invalid(cause) | ProxyError::Departed(cause)) => {
-                    obstacle = Some(Failure::Usage(cause));
-                }
-                Err(ProxyError::Server(cause)) => obstacle = Some(Failure::Environment(cause)),
             }
-            if obstacle.is_none() {
-                self.temporary_proxy(selected.case)?.keep_setup();
+            Err(ProxyError::Unsupported(cause)) => {
+                state.objection = Some(format!(
+                    "{reason}; the database that the setup creates on a real server cannot be \
+                     imported into the simulator, because {cause}"
+                ));
             }
+            Err(ProxyError::Invalid(cause) | ProxyError::Departed(cause)) => {
+                state.obstacle = Some(Failure::Usage(cause));
+            }
+            Err(ProxyError::Server(cause)) => state.obstacle = Some(Failure::Environment(cause)),
         }
-        let obstacle = match obstacle {
-            Some(obstacle) => obstacle,
-            None => match self.continue_on_server(selected, &reason, None, report) {
-                Ok(()) => return Ok(()),
-                Err(obstacle) => obstacle,
-            },
-        };
-        match &mut attempt.outcome {
-            CaseOutcome::Unsupported(diagnostic) => add_help(diagnostic, true, &obstacle),
-            CaseOutcome::Invalid(diagnostic) => add_help(diagnostic, false, &obstacle),
-            CaseOutcome::Done(..) | CaseOutcome::Internal(_) => {}
+        if state.obstacle.is_none()
+            && let Some(proxy) = self.proxy_for(state)
+        {
+            proxy.keep_setup();
         }
-        self.add_simulated(selected, attempt, elapsed, report)
     }
 
-    fn may_fall_back(&self, case: &Case) -> bool {
-        self.config.real_server != RealServer::Never
-            && case.expect != Expectation::Unsupported
-            // The proxy runs no SQL steps on SQLite.
-            && case.database != Dialect::Sqlite
-            && self.may_search_again(case)
+    /// Moves the search of a case to a temporary server. Returns whether that has completed
+    /// `report`. Otherwise `state` has the obstacle.
+    pub(super) fn try_server(
+        &mut self,
+        state: &mut CaseState<'_>,
+        report: &mut CaseReport,
+    ) -> bool {
+        if self.proxy_for(state).is_none() {
+            return false;
+        }
+        let reason = state.objection.as_deref().unwrap_or_default();
+        let simulated = state.exploration().map(|found| &found.scope);
+        let result = self.continue_on_server(&state.selected(), reason, simulated, report);
+        state.obstacle = result.err();
+        state.obstacle.is_none()
     }
 
     /// Searches a case on a temporary server instead of the simulator, and completes `report`.
@@ -121,7 +111,7 @@ impl Checker<'_> {
     ///
     /// # Errors
     /// Fails without changing `report` if the server is missing or cannot run the case either.
-    pub(crate) fn continue_on_server(
+    fn continue_on_server(
         &mut self,
         selected: &SelectedCase<'_>,
         reason: &str,
@@ -182,16 +172,6 @@ impl Checker<'_> {
         })
     }
 
-    /// Runs the setup of a case on a temporary server. Returns a case that starts from the result, and
-    /// the server's version.
-    fn import_setup(&mut self, case: &Case) -> Result<(Case, String), ProxyError> {
-        self.progress.announce("running the setup on a real server");
-        let stop = interruption(Duration::from_millis(self.config.explore.limits.time_ms));
-        let proxy = self.temporary_proxy(case);
-        let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
-        Ok((proxy.import_setup(case, &stop)?, proxy.version()))
-    }
-
     /// Records in an outcome that `server` has run the setup, and saves the dump for the user.
     fn note_import(
         &self,
@@ -232,7 +212,7 @@ impl Checker<'_> {
 }
 
 /// Returns in one line what the simulator has rejected, or `None` if a server would not help.
-fn describe(attempt: &Attempt) -> Option<String> {
+pub(super) fn describe(attempt: &Attempt) -> Option<String> {
     let (diagnostic, lead, lines) = match &attempt.outcome {
         _ if attempt.rejected == Rejected::Nothing => return None,
         CaseOutcome::Done(..) => return None,
@@ -252,7 +232,7 @@ fn describe(attempt: &Attempt) -> Option<String> {
 /// Adds to the simulator's error the reason, `obstacle`, why a real server could not check the case
 /// either. `is_unsupported` is whether the simulator reported the SQL as unsupported, rather than
 /// as invalid.
-fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failure) {
+pub(super) fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failure) {
     let help = match obstacle {
         // SQL that the simulator considers invalid usually is invalid, so the user is not told to
         // install a server.

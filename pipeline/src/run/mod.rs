@@ -13,6 +13,7 @@ mod older_version;
 mod options;
 pub(crate) mod origin;
 pub(crate) mod real;
+mod recheck;
 pub(crate) mod servers;
 pub(crate) mod suite;
 pub(crate) mod tasks;

@@ -122,6 +122,7 @@ fn run_one(
         selected.case,
         selected.is_imported,
         &options,
+        None,
         &mut |progress| {
             bar.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())

@@ -1,16 +1,20 @@
-//! A search on the simulator, whose result also says whether a real server could take over.
+//! The searches of a case on the simulator, whose result also says whether a real server could take
+//! over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use rowlock_engine::{limits, panics};
+use rowlock_engine::{interrupt, limits, panics};
 use rowlock_explorer::OnProgress;
-use rowlock_model::inconclusive::IncompleteReason;
-use rowlock_model::verdict::{Exploration, SqlOwner, Verdict};
+use rowlock_model::verdict::SqlOwner;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
+use rowlock_wire::explore::Seeds;
 
-use super::{CaseOutcome, ExploreOptions, check_on, permission, programs};
+use super::next::{Next, ProgramFacts};
+use super::programs::{self, Loaded};
+use super::{CaseOutcome, ExploreOptions, check_on, live, permission};
 use crate::database::simulator;
 
 /// Which SQL, if any, the simulator rejected in a search that ended without a verdict. A real
@@ -90,65 +94,158 @@ impl From<CaseOutcome> for Attempt {
 /// `is_imported` is whether the setup is a dump from a real server. Such a dump may contain the
 /// current time, so the simulator's clock then starts at the current time too.
 ///
-/// If the user has not set a bound on [clock advances](Case::has_default_clock), the case is first
-/// searched without any. That search shows whether the code compares a time with the clock. If it
-/// does, the case is searched again with one advance. A third search with two advances follows if
-/// the code depends on a window of time, such as the current hour in a unique key.
+/// The case is searched again for as long as the result calls for it; [`Next`] lists the reasons.
+/// If the caller has already [loaded](programs::load) the programs, `prepared` has them with their
+/// seeds, and the first search reuses the runs that have been recorded since then.
 pub(crate) fn attempt(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
     options: &ExploreOptions,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    let start = limits::now();
-    let time_ms = options.limits.time_ms;
-    let mut case = case.clone();
-    let mut options = options.clone();
-    loop {
-        let attempt = attempt_within_bounds(scenario, &case, is_imported, &options, on_progress);
-        if !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if calls_for_clock_advance(found))
-        {
-            return attempt;
-        }
-        case.bounds.clock += 1;
-        if time_ms > 0 {
-            let spent_ms = (limits::now() - start).as_millis() as u64;
-            options.limits.time_ms = time_ms.saturating_sub(spent_ms).max(1);
-        }
-    }
-}
-
-/// Returns whether a search must be repeated with one more clock advance: it found no violation,
-/// but the code depends on the clock in a way that its bound on advances did not cover.
-pub(crate) fn calls_for_clock_advance(found: &Exploration) -> bool {
-    found.needs_clock_advance
-        && matches!(
-            found.verdict,
-            Verdict::Holds
-                | Verdict::Vacuous(_)
-                | Verdict::Incomplete(IncompleteReason::Sampled { .. })
-        )
-}
-
-fn attempt_within_bounds(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
+    prepared: Option<(Loaded, Seeds)>,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     catch_panic(scenario, || {
         if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
             return CaseOutcome::Invalid(refusal).into();
         }
-        let db = simulator(case);
-        if case.has_programs() || is_imported {
-            programs::check_case(scenario, case, is_imported, options, db, on_progress)
-        } else {
-            check_on(scenario, case, options, db, &|_| None, on_progress)
+        let mut searches = Searches {
+            scenario,
+            case: case.clone(),
+            is_imported,
+            options: options.clone(),
+            start: limits::now(),
+            time_limit_ms: options.limits.time_ms,
+            seeds: None,
+            loaded: None,
+        };
+        if !case.has_programs() && !is_imported {
+            return searches.run(on_progress);
         }
+        // The limits also apply to the setup, and to the runs of programs between two searches.
+        let _limits = limits::enforce(&options.limits);
+        if let limit_ms @ 1.. = options.limits.time_ms {
+            let deadline = searches.start + Duration::from_millis(limit_ms);
+            searches.options.programs.deadline = Some(deadline);
+        }
+        if !case.has_programs() {
+            // The copies of an explorer on other threads would start with the default clock, not
+            // with the one of the imported setup, so the search uses one thread.
+            searches.options.threads = crate::Threads::new(1);
+        }
+        if case.live.is_requested() {
+            return searches.episodes(on_progress);
+        }
+        let (loaded, seeds) = prepared.unzip();
+        searches.loaded = loaded;
+        searches.seeds = Some(seeds.unwrap_or_else(|| Seeds::new(options.program_seed)));
+        searches.run(on_progress)
     })
+}
+
+/// What one search of a case passes on to the next.
+struct Searches<'a> {
+    scenario: &'a Scenario,
+    /// The case, with the bounds of the next search.
+    case: Case,
+    is_imported: bool,
+    options: ExploreOptions,
+    /// When the first search began, on the clock of [`limits::now`].
+    start: Instant,
+    /// The time limit of all searches together. Zero means no limit.
+    time_limit_ms: u64,
+    /// The seeds and recordings of the programs, while a case with programs or an imported setup is
+    /// searched exhaustively.
+    seeds: Option<Seeds>,
+    /// The server and the programs for the next search, if the setup has already run.
+    loaded: Option<Loaded>,
+}
+
+impl Searches<'_> {
+    /// Searches the case until its result is final, and returns that result.
+    fn run(mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
+        let mut attempt = self.search(on_progress);
+        let mut taken = Vec::new();
+        while let CaseOutcome::Done(found, _) = &attempt.outcome
+            && let Some(next) = Next::after(found, self.program_facts().as_ref(), &taken)
+        {
+            if let Some(later) = self.take(&next, on_progress) {
+                attempt = later;
+            }
+            taken.push(next);
+        }
+        if let Some(seeds) = &self.seeds {
+            programs::conclude(&self.case, &self.options, seeds, &mut attempt);
+        }
+        attempt
+    }
+
+    /// Prepares and runs the search `next`. Returns `None` if the preparation shows that the search
+    /// is not needed.
+    fn take(&mut self, next: &Next, on_progress: &mut OnProgress<'_>) -> Option<Attempt> {
+        let is_needed = match next {
+            Next::Episodes(leftover) => {
+                // Dropping the seeds ends the program runs that the search has left waiting.
+                let runs = self.seeds.take()?.runs();
+                let attempt = self.episodes(on_progress);
+                return Some(live::after_search(attempt, leftover, runs));
+            }
+            Next::SeparateSeeds(_) => self.seeds.as_mut()?.separate(),
+            Next::MoreSeeds => self.seeds.as_mut()?.widen(&self.options.programs),
+            Next::WiderBounds { clock } => {
+                self.case.bounds.clock = *clock;
+                if self.time_limit_ms > 0 {
+                    let spent_ms = (limits::now() - self.start).as_millis() as u64;
+                    let left_ms = self.time_limit_ms.saturating_sub(spent_ms);
+                    self.options.limits.time_ms = left_ms.max(1);
+                }
+                true
+            }
+        };
+        is_needed.then(|| self.search(on_progress))
+    }
+
+    /// Runs one search of the kind that the options select.
+    fn search(&mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
+        let Searches {
+            scenario,
+            case,
+            is_imported,
+            options,
+            ..
+        } = self;
+        let Some(seeds) = &mut self.seeds else {
+            let db = simulator(case);
+            return check_on(scenario, case, options, db, &|_| None, on_progress);
+        };
+        let loaded = self.loaded.take();
+        programs::search(
+            scenario,
+            case,
+            *is_imported,
+            options,
+            loaded,
+            seeds,
+            on_progress,
+        )
+    }
+
+    /// Checks the case in random episodes.
+    fn episodes(&self, on_progress: &mut OnProgress<'_>) -> Attempt {
+        let Searches { case, options, .. } = self;
+        live::check(self.scenario, case, self.is_imported, options, on_progress)
+    }
+
+    fn program_facts(&self) -> Option<ProgramFacts> {
+        let seeds = self.seeds.as_ref()?;
+        let mut processes = self.case.processes.iter();
+        Some(ProgramFacts {
+            has_properties: !self.case.properties.is_empty(),
+            has_server: processes.any(|process| !process.http_requests().is_empty()),
+            wrongly_shared: seeds.wrongly_shared(),
+            must_stop: self.options.programs.must_stop() || interrupt::is_pending(),
+        })
+    }
 }
 
 /// Runs a search of `scenario`, and turns a panic into an internal error.

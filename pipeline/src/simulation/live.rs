@@ -159,10 +159,9 @@ impl<'a> Runner<'a> {
         let db = match repeatable {
             Some(db) => db,
             None => {
-                let mut db = simulator(case);
                 let path = &scenario.source.path;
                 let seeds = &mut Seeds::default();
-                programs::load(path, case, is_imported, options, &mut db, seeds)?;
+                let (db, _) = programs::load(path, case, is_imported, options, seeds)?;
                 db
             }
         };
@@ -538,7 +537,7 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rowlock_model::live::LiveScope;
     use rowlock_model::schedule::Schedule;
     use rowlock_scenarios::Source;
@@ -555,7 +554,7 @@ mod tests {
         Scenario::parse(source).unwrap().cases[0].clone()
     }
 
-    fn violated() -> Verdict {
+    pub(in crate::simulation) fn violated() -> Verdict {
         let violation = serde_json::json!({
             "property": rowlock_model::Property::Failed,
             "detail": "",

@@ -8,6 +8,7 @@ pub(crate) mod coverage;
 pub(crate) mod debugging;
 mod hints;
 pub(crate) mod live;
+pub(crate) mod next;
 pub(crate) mod permission;
 pub(crate) mod programs;
 mod series;
@@ -134,7 +135,7 @@ pub fn check_case(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
-    attempt(scenario, case, false, options, on_progress).outcome
+    attempt(scenario, case, false, options, None, on_progress).outcome
 }
 
 /// Applies the options that say what is checked, and adds the monitors that fill in `invalid` and

@@ -1,12 +1,8 @@
 //! Connects the external programs of a case to the simulated server.
 
-use std::time::Duration;
-
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::{interrupt, limits, setup};
+use rowlock_engine::{interrupt, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
-use rowlock_model::inconclusive::IncompleteReason;
-use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -20,8 +16,8 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::attempt::{Attempt, Rejected, catch_panic, cross_check_obstacle, internal_error};
-use super::{CaseOutcome, ExploreOptions, check_on, live};
+use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error};
+use super::{CaseOutcome, ExploreOptions, check_on};
 use crate::database::simulator;
 use crate::fixes::advice_on_failed_lock;
 
@@ -29,144 +25,37 @@ use crate::fixes::advice_on_failed_lock;
 /// recording of its earlier runs, so that they need not be repeated.
 pub(crate) type Programs = (StartTime, Vec<ProcessSpec>);
 
-/// Checks a case that has external programs or an imported setup on `db`, which is empty.
-pub(super) fn check_case(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    db: BoxedEngine,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    let seeds = Seeds::new(options.program_seed);
-    let start = (db, None, seeds);
-    search_with_seeds(scenario, case, is_imported, options, start, on_progress)
-}
+/// A simulated server on which the setup has run, and the programs for it.
+pub(crate) type Loaded = (BoxedEngine, Programs);
 
-/// Checks a case, starting from the server, the programs and the seeds that [`load`] has prepared.
-/// Any program runs that have been recorded since then are reused instead of being repeated.
-pub(crate) fn resume(
-    scenario: &Scenario,
+/// Completes the result of the last exhaustive search of a case with programs. Checks that no worker
+/// has stopped too early, and adds the number of program runs and the data for a cross-check.
+pub(super) fn conclude(
     case: &Case,
-    is_imported: bool,
     options: &ExploreOptions,
-    (db, programs, seeds): (BoxedEngine, Programs, Seeds),
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    let start = (db, Some(programs), seeds);
-    let check = || search_with_seeds(scenario, case, is_imported, options, start, on_progress);
-    catch_panic(scenario, check)
-}
-
-/// Searches a case with programs, and repeats the search for as long as it reveals that their
-/// behavior depends on random values that have not all been tried. Switches to random episodes if a
-/// program turns out never to exit.
-fn search_with_seeds(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    (mut db, mut loaded, mut seeds): (BoxedEngine, Option<Programs>, Seeds),
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    // The limits apply to all searches together.
-    let _limits = limits::enforce(&options.limits);
-    let mut options = options.clone();
-    if !case.has_programs() {
-        // The copies of an explorer on other threads would start with the default clock, not with
-        // the one of the imported setup, so the search uses one thread.
-        options.threads = crate::Threads::new(1);
-    }
-    if let limit_ms @ 1.. = options.limits.time_ms {
-        options.programs.deadline = Some(limits::now() + Duration::from_millis(limit_ms));
-    }
-    if case.live.is_requested() {
-        return live::check(scenario, case, is_imported, &options, on_progress);
-    }
-    loop {
-        let mut attempt = search(
-            scenario,
-            case,
-            is_imported,
-            &options,
-            (db, loaded.take()),
-            &mut seeds,
-            on_progress,
-        );
-        if let Some((name, error)) = seeds.command_error() {
-            return CaseOutcome::Invalid(invalid_command(scenario, case, &name, error)).into();
-        }
-        let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome else {
-            return attempt;
-        };
-        if let Verdict::Incomplete(_) = &exploration.verdict
-            && let Some(leftover) = leftover_for_episodes(case, &exploration.leftovers)
-            && case.processes.iter().all(|p| p.http_requests().is_empty())
-        {
-            let runs = seeds.runs();
-            // Dropping the seeds ends the program runs that the search has left waiting.
-            drop(seeds);
-            let attempt = live::check(scenario, case, is_imported, &options, on_progress);
-            return live::after_search(attempt, leftover, runs);
-        }
-        let worst = exploration.verdict.violation();
-        let is_repeated = match exploration.verdict_without_violations() {
-            // Another search would stop at once, and could not say what takes so long.
-            Verdict::Incomplete(_) if options.programs.must_stop() || interrupt::is_pending() => {
-                false
-            }
-            // The outcome may differ from those of running the processes one after another only
-            // because of a random choice. With other seeds, those runs may have the same outcome.
-            Verdict::Incomplete(IncompleteReason::AtViolation) => {
-                worst.is_some_and(|found| found.property == Guarantee::NoRace)
-                    && (seeds.separate() || seeds.widen(&options.programs))
-            }
-            Verdict::Unsupported(_) => false,
-            verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => seeds.separate(),
-            _ => seeds.separate() || seeds.widen(&options.programs),
-        };
-        if !is_repeated {
-            if matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-                for finding in seeds.examine_stops() {
-                    finding.apply(&mut exploration.verdict, notes);
-                    exploration.notes.clone_from(notes);
-                }
-            }
-            exploration.counts.program_runs = seeds.runs();
-            if exploration.verdict.holds_or_lacks_event() && seeds.is_comparison_unfinished() {
-                exploration.verdict = Verdict::stopped(
-                    "stopped before the programs had been tried with other random seeds",
-                );
-            }
-            if exploration.verdict.holds_or_lacks_event()
-                && options.may_cross_check
-                && cross_check_obstacle(case, &exploration.scope).is_none()
-            {
-                attempt.outlines = seeds.outlines();
-            }
-            return attempt;
-        }
-        db = simulator(case);
-    }
-}
-
-/// Returns the leftover of an incomplete search that random episodes can cover, if there is one.
-/// Episodes need no run to end and no two runs to agree, and their random schedules soon leave a
-/// cycle in which workers keep making each other retry.
-fn leftover_for_episodes<'a>(case: &Case, leftovers: &'a [Leftover]) -> Option<&'a Leftover> {
-    let first = leftovers.iter().find(|l| l.rules_out_holds())?;
-    if first.kind == LeftoverKind::Wakeups {
-        return Some(first);
-    }
-    if case.properties.is_empty() {
-        return None;
-    }
-    let of_worker = |kind| {
-        leftovers
-            .iter()
-            .find(|l| l.kind == kind && l.worker.is_some())
+    seeds: &Seeds,
+    attempt: &mut Attempt,
+) {
+    let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome else {
+        return;
     };
-    of_worker(LeftoverKind::Endless).or_else(|| of_worker(LeftoverKind::Nondeterministic))
+    if matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
+        for finding in seeds.examine_stops() {
+            finding.apply(&mut exploration.verdict, notes);
+            exploration.notes.clone_from(notes);
+        }
+    }
+    exploration.counts.program_runs = seeds.runs();
+    if exploration.verdict.holds_or_lacks_event() && seeds.is_comparison_unfinished() {
+        exploration.verdict =
+            Verdict::stopped("stopped before the programs had been tried with other random seeds");
+    }
+    if exploration.verdict.holds_or_lacks_event()
+        && options.may_cross_check
+        && cross_check_obstacle(case, &exploration.scope).is_none()
+    {
+        attempt.outlines = seeds.outlines();
+    }
 }
 
 /// Returns the error for the process `name`, whose command cannot be executed.
@@ -183,14 +72,13 @@ fn invalid_command(scenario: &Scenario, case: &Case, name: &str, error: String) 
     diagnostic
 }
 
-/// Runs one search of a case with programs. Runs the setup first, unless `loaded` already has the
-/// programs for `db`.
-fn search(
+/// Runs one search of a case with programs. Runs the setup first, unless `loaded` has its result.
+pub(super) fn search(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
     options: &ExploreOptions,
-    (mut db, loaded): (BoxedEngine, Option<Programs>),
+    loaded: Option<Loaded>,
     seeds: &mut Seeds,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
@@ -206,8 +94,8 @@ fn search(
             `--single-server` or `single_server` so that each request gets its own process";
         return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
-    let load = || load(path, case, is_imported, options, &mut db, seeds);
-    let (start, specs) = match loaded.map_or_else(load, Ok) {
+    let load = || load(path, case, is_imported, options, seeds);
+    let (db, (start, specs)) = match loaded.map_or_else(load, Ok) {
         Ok(loaded) => loaded,
         Err(failed) => return *failed,
     };
@@ -216,6 +104,9 @@ fn search(
         spec.cloned().map(Ok)
     };
     let mut attempt = check_on(scenario, case, options, db, &actors, on_progress);
+    if let Some((name, error)) = seeds.command_error() {
+        return CaseOutcome::Invalid(invalid_command(scenario, case, &name, error)).into();
+    }
     if let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome {
         exploration.scope.deployment = case.deployment();
         exploration.scope.trusted_services = case.trusted_services();
@@ -257,24 +148,24 @@ fn search(
     attempt
 }
 
-/// Runs the steps of the setup on `db` and starts its clock. Returns that time, and the programs.
+/// Creates the simulated server of a case, runs the steps of the setup on it, and starts its clock.
 pub(crate) fn load(
     path: &str,
     case: &Case,
     is_imported: bool,
     options: &ExploreOptions,
-    db: &mut BoxedEngine,
     seeds: &mut Seeds,
-) -> Result<Programs, Box<Attempt>> {
+) -> Result<Loaded, Box<Attempt>> {
+    let mut db = simulator(case);
     let mut start = StartTime::now();
     let mut readings = Vec::new();
     for step in &case.setup_steps {
         let result = match step {
             SetupStep::Program(command) => {
-                let result = run_setup_command(path, command, case, &options.programs, db);
+                let result = run_setup_command(path, command, case, &options.programs, &mut db);
                 result.map(|of_command| readings.extend(of_command))
             }
-            SetupStep::Script(script) => run_setup_script(path, script, db),
+            SetupStep::Script(script) => run_setup_script(path, script, &mut db),
         };
         result.map_err(|outcome| Box::new(Rejected::Setup.with(*outcome)))?;
     }
@@ -288,7 +179,8 @@ pub(crate) fn load(
     };
     server.start_clock(start.micros());
     let specs = clients(case, options).map(|client| client.into_process(server, seeds));
-    Ok((start, specs.collect()))
+    let specs = specs.collect();
+    Ok((db, (start, specs)))
 }
 
 /// Returns one client for each group of identical programs.

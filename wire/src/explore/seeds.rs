@@ -179,6 +179,13 @@ impl Seeds {
         }
     }
 
+    /// Returns the name of a program for which [`separate`](Self::separate) is needed.
+    pub fn wrongly_shared(&self) -> Option<String> {
+        let mut programs = self.programs.values();
+        let program = programs.find(|p| p.recording.borrow().is_sharing_refuted.get())?;
+        Some(program.name.clone())
+    }
+
     /// Makes the next search record each instance of a program separately, with its own random
     /// seed, if a step that was recorded for all instances has turned out to depend on the seed.
     /// That happens if the two seeds that recorded it agreed by chance. Returns whether any program
