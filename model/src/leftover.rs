@@ -34,8 +34,9 @@ pub enum LeftoverKind {
     Unexercised,
     /// A worker was told that it is idle, and has shut down before its later polls.
     IdleStop,
-    /// An HTTP server was stopped after its last response, although its timers had more work.
-    PendingWork,
+    /// The timers of a program were not followed to their end, or not one by one. For example, an
+    /// HTTP server was stopped after its last response, although it had a periodic timer.
+    Timers,
     /// A program failed or canceled a statement because the search had delayed a reply, and that
     /// run was not continued.
     AfterTimeout,
@@ -65,10 +66,8 @@ impl LeftoverKind {
             | LeftoverKind::Unreproduced
             | LeftoverKind::Uncontrolled
             | LeftoverKind::Unexercised => StatedIn::Verdict,
-            LeftoverKind::IdleStop => StatedIn::Scope,
-            LeftoverKind::PendingWork | LeftoverKind::AfterTimeout | LeftoverKind::Pauses => {
-                StatedIn::Note
-            }
+            LeftoverKind::IdleStop | LeftoverKind::Timers => StatedIn::Scope,
+            LeftoverKind::AfterTimeout | LeftoverKind::Pauses => StatedIn::Note,
         }
     }
 }

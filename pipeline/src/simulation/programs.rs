@@ -1,5 +1,7 @@
 //! Connects the external programs of a case to the simulated server.
 
+use std::time::Duration;
+
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
@@ -197,7 +199,10 @@ pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
                     .serving(&external.requests)
                     .using(&external.services),
                 may_fail: external.may_fail,
-                limits: options.programs.clone(),
+                limits: ProgramLimits {
+                    max_delay: Duration::from_millis(case.bounds.max_delay_ms),
+                    ..options.programs.clone()
+                },
                 supervision: external.supervision,
             }),
             Body::Steps(_) | Body::Actor { .. } => None,

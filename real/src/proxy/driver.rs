@@ -14,6 +14,8 @@
 //! A scan also reuses the reactions that contain generated values ([`Reuse::Always`]). It verifies
 //! each of its findings in a run without reuse.
 
+mod backend;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,17 +23,14 @@ use std::time::{Duration, Instant};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
-use rowlock_model::program::TIME_GRID;
+use rowlock_program::driver::horizon;
 use rowlock_program::{
-    Activity, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
-    ServerState, SqliteFile, WireProtocol,
+    ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
+    ServerState, SqliteFile,
 };
 use rowlock_scenarios::report::Report;
 
-use crate::halt::{Halt, Interrupt, Retry, check_interrupt};
-
-/// The maximum time that a program may compute without becoming idle.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::halt::{Halt, Interrupt, Retry};
 
 /// The minimum time between two runs in which a program behaves the same, for that to count as
 /// proof that it is deterministic. It exceeds a second, so that even a timestamp in whole seconds
@@ -41,17 +40,6 @@ pub(crate) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
 /// The maximum total size, in bytes, of the program behavior that is recorded for reuse in later
 /// runs.
 const MAX_RECORDED_BYTES: usize = 256 << 20;
-
-/// The maximum number of virtual timers to fire in a row while a sleeping program does nothing
-/// visible. After that many, the program is left asleep.
-const SILENT_TIMERS_MAX: u32 = 20_000;
-
-/// The maximum number of virtual timers to fire in a row without a visible effect, in an HTTP
-/// server that has already responded. Some servers have a timer every 100 ms, so this covers one
-/// minute.
-const SILENT_TIMERS_AFTER_RESPONSE: u32 = 600;
-
-const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Something that the proxy does to a program.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +55,8 @@ pub(crate) enum Input {
     Stop,
     /// Expires virtual timers until the program acts.
     Wake,
+    /// Expires the virtual timers that are due by now, unless the program acts first.
+    DueTimers,
     /// Sends nothing, and only waits for whatever the program does next. The first input of a
     /// program is always `Wait`.
     Wait,
@@ -344,6 +334,11 @@ pub(crate) struct ProgramDriver {
     /// The time by which the schedule has advanced the clock since the program started. The
     /// program's virtual clock is set from this value.
     pub(crate) elapsed: Duration,
+    /// How long the program's timers are followed while they have no visible effect.
+    pub(crate) horizon: Duration,
+    /// Whether the schedule has let a timer of the program expire during its wait for a reply. The
+    /// timers that are due then expire before the reply arrives, instead of together with it.
+    pub(crate) has_due_timers: bool,
     pub(crate) instance: Option<Instance>,
     /// The index of the program's current node in the trie of recorded reactions. It is `None` if
     /// the reactions are no longer recorded or reused in this run.
@@ -370,35 +365,13 @@ pub(crate) struct Exchange {
     pub(crate) reaction: Reaction,
 }
 
-fn program_error(error: ProgramError) -> Halt {
-    match error {
-        ProgramError::Interrupted => Halt::Limit(error.to_string()),
-        error => Halt::invalid(error),
+impl From<ProgramError> for Halt {
+    fn from(error: ProgramError) -> Halt {
+        match error {
+            ProgramError::Interrupted => Halt::Limit(error.to_string()),
+            error => Halt::invalid(error),
+        }
     }
-}
-
-/// Adds the event lines that a program has reported, and its calls to HTTP services, to `reaction`.
-/// Each call is forwarded to its service and answered at once. Only the event that records the call
-/// can be delayed by the scheduler. Returns whether the program has made any call.
-fn collect_events(
-    label: &str,
-    instance: &mut Instance,
-    reaction: &mut Reaction,
-) -> Result<bool, Halt> {
-    let lines = instance.take_events().into_iter();
-    reaction
-        .events
-        .extend(lines.map(|line| Some(Report::Line(line.into()))));
-    let mut calls = instance.take_calls();
-    calls.sort_by_cached_key(|(_, call)| call.line());
-    for (connection, call) in &calls {
-        let response = call.send(BUSY_TIMEOUT);
-        let response = response.map_err(|error| Halt::Limit(format!("{label} {error}")))?;
-        instance.respond(*connection, &response);
-        let report = || Report::Call(call.line().into(), call.idempotency_key().map(Arc::from));
-        reaction.events.push(call.is_event().then(report));
-    }
-    Ok(!calls.is_empty())
 }
 
 impl ProgramDriver {
@@ -422,6 +395,8 @@ impl ProgramDriver {
             is_free: false,
             is_late: false,
             elapsed: Duration::ZERO,
+            horizon: horizon(Duration::ZERO),
+            has_due_timers: false,
             instance: None,
             node: root,
             skipped: Vec::new(),
@@ -470,6 +445,7 @@ impl ProgramDriver {
         let label = Arc::clone(&self.label);
         Some(ProgramDriver {
             instance: Some(instance.ok()?),
+            horizon: self.horizon,
             ..ProgramDriver::new(label, program, None)
         })
     }
@@ -606,7 +582,7 @@ impl ProgramDriver {
             let instance =
                 self.program
                     .start_supervised(self.environment, self.allows_network, &self.files);
-            self.instance = Some(instance.map_err(program_error)?);
+            self.instance = Some(instance?);
             self.has_started = true;
         }
         for (edge, at) in std::mem::take(&mut self.skipped) {
@@ -616,145 +592,6 @@ impl ProgramDriver {
             }
         }
         Ok(())
-    }
-
-    fn react(
-        &mut self,
-        (
-            input,
-            WhenIdle {
-                is_told,
-                skips_sleeps,
-                patience,
-            },
-        ): &Edge,
-        expected: Option<&Reaction>,
-        interrupt: Interrupt<'_>,
-    ) -> Result<Reaction, Halt> {
-        let mut reaction = Reaction::default();
-        let Some(instance) = &mut self.instance else {
-            return Ok(reaction);
-        };
-        if let Some(supervisor) = instance.supervisor() {
-            // When waking the program, set its clock slightly back. The timers that are due at
-            // about this time then fire one by one, as they do on the simulator.
-            let margin = Duration::from_micros(TIME_GRID as u64) * u32::from(*input == Input::Wake);
-            supervisor.set_elapsed(self.elapsed.saturating_sub(margin));
-        }
-        match input {
-            Input::Send(id, bytes) => instance.send(*id, bytes),
-            Input::Close(id) => instance.close(*id),
-            Input::Proceed(thread) => instance.proceed(*thread),
-            Input::Request(title) => instance.send_request(title),
-            Input::Stop => instance.stop_server(),
-            Input::Wake | Input::Wait => {}
-        }
-        let mut timers = match input {
-            Input::Wake if instance.server_state().is_some_and(|s| s.has_responded()) => {
-                SILENT_TIMERS_AFTER_RESPONSE
-            }
-            Input::Wake => SILENT_TIMERS_MAX,
-            _ if *skips_sleeps => SILENT_TIMERS_MAX,
-            _ => 0,
-        };
-        let start = Instant::now();
-        let no_reaction = Reaction {
-            server: instance.server_state(),
-            ..Reaction::default()
-        };
-        let mut first_idle = None;
-        let mut timeout = Duration::from_micros(if self.is_free { 0 } else { 300 });
-        loop {
-            check_interrupt(interrupt)?;
-            for activity in instance.poll(timeout).map_err(program_error)? {
-                timeout = Duration::from_micros(100);
-                match activity {
-                    // The client waits for the server's greeting.
-                    Activity::Connected(id) if self.program.protocol() == WireProtocol::MySql => {
-                        reaction.data.entry(id).or_default();
-                    }
-                    Activity::Connected(_) => {}
-                    Activity::Data(id, data) => reaction.data.entry(id).or_default().extend(data),
-                    Activity::Closed(id) => drop(reaction.closed.insert(id)),
-                    Activity::Responded(response) => reaction.responses.push(response),
-                    Activity::Exited(exit) => {
-                        reaction.exit = Some(exit);
-                        reaction.stdout = instance.stdout();
-                    }
-                }
-            }
-            reaction.responses.sort();
-            reaction.server = instance.server_state();
-            if reaction.exit.is_some() || self.is_free {
-                collect_events(&self.label, instance, &mut reaction)?;
-                return Ok(reaction);
-            }
-            // Some drivers wait until the server has closed the connection.
-            for (id, _) in reaction
-                .data
-                .iter()
-                .filter(|(_, data)| data.ends_with(TERMINATE))
-            {
-                if self.program.protocol() == WireProtocol::Postgres && reaction.closed.insert(*id)
-                {
-                    instance.close(*id);
-                }
-            }
-            let next_timeout = (timeout * 2).min(Duration::from_millis(10));
-            if instance.is_idle().map_err(program_error)? {
-                if collect_events(&self.label, instance, &mut reaction)? {
-                    first_idle = None;
-                    timeout = Duration::from_micros(100);
-                    continue;
-                }
-                reaction.is_stopped = !self.program.stops().is_empty();
-                if *is_told
-                    && !reaction.awaits_reply()
-                    && start.elapsed() <= BUSY_TIMEOUT
-                    && instance.offer_idle_signal().map_err(program_error)?
-                {
-                    reaction.is_told_idle |= instance.take_idle_signal();
-                    first_idle = None;
-                    timeout = Duration::from_micros(100);
-                    continue;
-                }
-                let idle_for = first_idle.get_or_insert_with(Instant::now).elapsed();
-                let awaits_timer = if *skips_sleeps {
-                    !reaction.awaits_reply()
-                        && !reaction.is_server_unoccupied()
-                        && instance.awaits_only_timers(idle_for)
-                } else {
-                    reaction == no_reaction
-                };
-                if timers > 0 && awaits_timer && instance.expire_timer() {
-                    timers -= 1;
-                    timeout = Duration::from_micros(100);
-                    continue;
-                }
-                let limit = match expected {
-                    Some(whole) if reaction.is_proper_prefix_of(whole) => {
-                        *patience + Duration::from_millis(500)
-                    }
-                    Some(whole) if reaction.is_like(whole) => Duration::ZERO,
-                    _ if reaction.awaits_reply() || reaction.is_server_unoccupied() => {
-                        Duration::ZERO
-                    }
-                    _ => *patience,
-                };
-                if idle_for >= limit {
-                    return Ok(reaction);
-                }
-                instance.pass_time(next_timeout);
-            } else if start.elapsed() > BUSY_TIMEOUT + *patience {
-                return Err(Halt::Limit(format!(
-                    "{} was busy for {} s without waiting for the database; check whether it is in \
-                     an endless loop",
-                    self.label,
-                    BUSY_TIMEOUT.as_secs()
-                )));
-            }
-            timeout = next_timeout;
-        }
     }
 
     /// Returns what the program has printed. If its reactions were replayed from recordings, this

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
+use rowlock_program::driver::horizon;
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Event, Launch, Step, StepAction, default_isolation};
@@ -298,6 +299,7 @@ impl Execution<'_> {
                     let mut driver = ProgramDriver::new(Arc::clone(&label), program, root);
                     driver.allows_network = external.supervision.allow_network;
                     driver.files = files.clone();
+                    driver.horizon = horizon(Duration::from_millis(case.bounds.max_delay_ms));
                     driver.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());
@@ -441,6 +443,13 @@ impl Execution<'_> {
         input: Input,
         is_patient: bool,
     ) -> Result<bool, Halt> {
+        let driver = self.members[process].driver_mut();
+        if input != Input::Wait
+            && driver.is_some_and(|driver| std::mem::take(&mut driver.has_due_timers))
+            && input != Input::Wake
+        {
+            self.feed(process, Input::DueTimers, false)?;
+        }
         let has_outstanding = self.awaits_server(process);
         let was_stopped = !self.stops(process).is_empty();
         let listens = self
@@ -474,7 +483,10 @@ impl Execution<'_> {
             driver.leave_trie(&mut self.histories, self.interrupt)?;
         }
         let when_idle = WhenIdle {
-            is_told: !has_outstanding && !self.policy.withholds_idle_signal,
+            // The timers that are due precede a reply that is already on its way.
+            is_told: !has_outstanding
+                && !self.policy.withholds_idle_signal
+                && input != Input::DueTimers,
             skips_sleeps: self.file.is_some() && is_patient && !self.policy.controls_timers,
             patience,
         };

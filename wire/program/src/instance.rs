@@ -1,5 +1,6 @@
 //! A running program together with its connections.
 
+mod driven;
 mod server_clock;
 
 use std::io::{self, Write};
@@ -13,8 +14,10 @@ use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
+use self::driven::Backoff;
 use self::server_clock::ServerClock;
 use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
+use crate::driver::RESPONSE_PATIENCE;
 use crate::endpoint::sqlite_variables;
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
@@ -27,8 +30,8 @@ use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::stack_logger::{SqliteStatement, StackLogger};
 use crate::{
-    Activity, Call, CallResponse, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind,
-    Program, ProgramError, Scanning, StackLogging, network,
+    Activity, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind, Program, ProgramError,
+    Scanning, StackLogging, network,
 };
 
 /// How long to wait for further traffic on connections that are still open after a program has
@@ -48,10 +51,6 @@ const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 /// get to run. Such threads run one at a time, so the running one may be spinning on a lock that a
 /// stopped one holds.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
-
-/// How long a program that has contacted an external service must be idle before Rowlock assumes
-/// that it is not waiting for a response from that service.
-const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// One run of a [`Program`].
 ///
@@ -73,6 +72,7 @@ pub struct Instance {
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
+    backoff: Backoff,
     /// What the program has done that has not been reported to the caller yet. The next `poll`
     /// returns it.
     activities: Vec<Activity>,
@@ -112,6 +112,7 @@ impl Instance {
             stack_logging,
             has_idle_signal,
             sqlite,
+            in_memory: _,
         } = program;
         if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
             scanning.examine(services);
@@ -191,6 +192,7 @@ impl Instance {
             has_got_idle_signal: false,
             http,
             detector: Detector::default(),
+            backoff: Backoff::default(),
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
@@ -296,7 +298,7 @@ impl Instance {
     }
 
     /// Returns the addresses of the services that the program has used in a way that Rowlock cannot
-    /// schedule, which is anything but a plain HTTP [`Call`]. Services that the user has asked to
+    /// schedule, which is anything but a plain HTTP [`Call`](crate::Call). Services that the user has asked to
     /// ignore are not included.
     pub fn unscheduled_services(&self) -> Vec<String> {
         let direct = self.supervisor().into_iter();
@@ -314,12 +316,6 @@ impl Instance {
     /// Returns whether a thread of the idle program waits for a file lock.
     pub fn awaits_file_lock(&self) -> bool {
         self.detector.has_wait(Wait::FileLock)
-    }
-
-    /// Returns whether only a timer can wake a program that has been idle for this long. Otherwise it may be
-    /// waiting for a file lock or for a response from the network, and its timer may be the timeout of that wait.
-    pub fn awaits_only_timers(&self, idle_for: Duration) -> bool {
-        !self.awaits_file_lock() && (!self.has_peers() || idle_for >= RESPONSE_PATIENCE)
     }
 
     /// Returns whether the program holds an exclusive lock on a file in its private view of the
@@ -356,22 +352,8 @@ impl Instance {
         self.process.begin_work();
     }
 
-    /// Returns the HTTP requests that the program has made to its services since the last call.
-    /// Rowlock has intercepted them, so the services have not received them. The program gets no
-    /// response until the caller passes one to [`Instance::respond`].
-    pub fn take_calls(&mut self) -> Vec<(ConnectionId, Call)> {
-        std::mem::take(&mut self.relay.calls)
-    }
-
-    /// Answers the HTTP request that the program has made to a service on `connection`, and closes
-    /// the connection.
-    pub fn respond(&mut self, connection: ConnectionId, response: &CallResponse) {
-        self.send(connection, &response.encode());
-        self.close(connection);
-    }
-
     /// Expires the first virtual timer of the idle program. Returns whether it has one.
-    pub fn expire_timer(&mut self) -> bool {
+    fn expire_timer(&mut self) -> bool {
         let supervisor = self.supervisor().filter(|s| s.next_deadline().is_some());
         let has_timer = supervisor.inspect(|s| s.expire_next()).is_some();
         self.note_input();
@@ -397,25 +379,16 @@ impl Instance {
             self.advance()?;
             let remaining = timeout.saturating_sub(start.elapsed());
             if !self.activities.is_empty() || self.has_exited || remaining.is_zero() {
-                return Ok(self.take_activities());
+                return Ok(std::mem::take(&mut self.activities));
             }
             self.wait(remaining)?;
         }
     }
 
-    /// Returns the activities that [`Instance::is_idle`] has come across, without looking for more.
-    pub fn take_activities(&mut self) -> Vec<Activity> {
-        std::mem::take(&mut self.activities)
-    }
-
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
     /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
     /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the system cannot wait.
-    pub fn wait(&mut self, timeout: Duration) -> Result<bool, ProgramError> {
+    fn wait(&mut self, timeout: Duration) -> Result<bool, ProgramError> {
         self.is_settled = false;
         let mut interests = self.sockets.interests();
         interests.extend(self.relay.interests());
@@ -434,7 +407,7 @@ impl Instance {
     /// and its descendants is asleep, no bytes are in transit, and [`Instance::poll`] has nothing
     /// to return. A program whose exit has been returned is idle.
     ///
-    /// Does not wait. After `false`, call `poll` or [`Instance::wait`] with a short timeout and ask
+    /// Does not wait. After `false`, call `poll` with a short timeout and ask
     /// again. Without virtual time, a program that is in a plain sleep or has left bytes unread is
     /// idle only after 10 ms without change.
     ///
@@ -496,7 +469,7 @@ impl Instance {
     /// # Errors
     ///
     /// Fails if the system is out of resources.
-    pub fn offer_idle_signal(&mut self) -> Result<bool, ProgramError> {
+    pub(crate) fn offer_idle_signal(&mut self) -> Result<bool, ProgramError> {
         if self.idle_signal.as_ref().is_some_and(IdleSignal::is_posted) {
             return self.end_posting();
         }
@@ -587,7 +560,7 @@ impl Instance {
 
     /// Resumes a thread that the scheduler for SQLite has [stopped](Program::stops), as before a
     /// transaction. The program must be idle.
-    pub fn proceed(&mut self, thread: usize) {
+    fn proceed(&mut self, thread: usize) {
         if self.http.is_none() {
             self.begin_work();
         }
@@ -665,14 +638,13 @@ impl Instance {
     /// progress. Returns `None` for any other program.
     ///
     /// [`Instance::is_idle`] detects when the server begins to listen. The caller then sends the
-    /// requests with [`Instance::send_request`], and ends the server with
-    /// [`Instance::stop_server`].
+    /// requests and ends the server with the [inputs](crate::driver::Input) for that.
     pub fn server_state(&self) -> Option<ServerState> {
         self.http.as_ref().map(Client::state)
     }
 
     /// Sends the next HTTP request with this title, on a connection of its own.
-    pub fn send_request(&mut self, title: &str) {
+    fn send_request(&mut self, title: &str) {
         self.begin_work();
         self.begin_request();
         let output = self.raw_output();
@@ -706,7 +678,7 @@ impl Instance {
 
     /// Kills an HTTP server that has responded to its requests. The next activity is its
     /// successful exit. Its connections are not reported as closed.
-    pub fn stop_server(&mut self) {
+    fn stop_server(&mut self) {
         if let Some(client) = &mut self.http
             && !self.has_exited
         {

@@ -4,6 +4,7 @@
 //! Each [`Instance`] of it gets a listening socket of its own, so every connection can be
 //! attributed without the program's cooperation. This crate only moves bytes, and decrypts them if the
 //! program asks for TLS (see [`Transport`]). All calls block, and the caller needs no async runtime.
+//! The module [`driver`] runs an instance from one input to the next, and follows its timers.
 //!
 //! # Idle detection
 //!
@@ -24,6 +25,7 @@
 mod content;
 mod database_use;
 mod debugged;
+pub mod driver;
 mod early_stop;
 mod endpoint;
 mod events;
@@ -63,6 +65,7 @@ use rowlock_model::http::{Request, Response};
 use rowlock_scenarios::scenario::{Launch, Services};
 use rustix::io::Errno;
 
+use crate::driver::Driven;
 use crate::service::Service;
 
 pub use database_use::{DatabaseUse, SqliteFile};
@@ -100,6 +103,8 @@ pub struct Program {
     /// The SQLite file that is the program's database, if any, and the index of this program among
     /// those that share the file.
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
+    /// The function that starts the program, if it runs [in memory](Program::in_memory).
+    in_memory: Option<fn() -> Box<dyn Driven>>,
 }
 
 /// Whether the instances of a program load a stack logger, which is a hook that records the call
@@ -230,6 +235,20 @@ impl Program {
         Program::new(Kind::Forked { socket, function })
     }
 
+    /// A program that is no process, but the value that `start` returns. It lets a search be tested
+    /// with a scripted program. Only [`start_driven`](Self::start_driven) can start it.
+    pub fn in_memory(start: fn() -> Box<dyn Driven>) -> Program {
+        Program {
+            in_memory: Some(start),
+            ..Program::command(Vec::new(), None)
+        }
+    }
+
+    /// Returns whether the program can be given virtual clocks on this system.
+    pub fn can_have_virtual_time(&self) -> bool {
+        self.in_memory.is_some() || is_supervision_available()
+    }
+
     fn new(kind: Kind) -> Program {
         Program {
             kind,
@@ -238,11 +257,12 @@ impl Program {
             stack_logging: StackLogging::Off,
             has_idle_signal: false,
             sqlite: None,
+            in_memory: None,
         }
     }
 
     /// Lets the program connect to `services`, whose names are resolved now. See
-    /// [`Instance::take_calls`] and [`Instance::unscheduled_services`].
+    /// [`driver::Reaction::calls`] and [`Instance::unscheduled_services`].
     #[must_use]
     pub fn using(mut self, services: &Services) -> Program {
         self.services = Service::resolve(services);
@@ -251,7 +271,7 @@ impl Program {
 
     /// Lets the program ask to be told when it is idle, so that a polling worker can shut down. The
     /// program asks by opening the named pipe in `ROWLOCK_IDLE_FILE`. The signal is sent only when
-    /// the caller requests that, as with [`Instance::offer_idle_signal`]. An HTTP server gets no
+    /// the caller requests that, as with [`driver::Idling::sends_signal`]. An HTTP server gets no
     /// such pipe, because Rowlock stops it.
     #[must_use]
     pub fn with_idle_signal(mut self) -> Program {
@@ -382,6 +402,24 @@ impl Program {
     ) -> Result<Instance, ProgramError> {
         let environment = environment.filter(|_| is_supervision_available());
         Instance::start(self, environment, Some(allows_network), files)
+    }
+
+    /// Like [`start_supervised`](Self::start_supervised), but can also start a program that runs
+    /// [in memory](Self::in_memory).
+    ///
+    /// # Errors
+    ///
+    /// As for [`start_supervised`](Self::start_supervised).
+    pub fn start_driven(
+        &self,
+        environment: Option<Environment>,
+        allows_network: bool,
+        files: &Files,
+    ) -> Result<Box<dyn Driven>, ProgramError> {
+        Ok(match self.in_memory {
+            Some(start) => start(),
+            None => Box::new(self.start_supervised(environment, allows_network, files)?),
+        })
     }
 }
 

@@ -3,10 +3,11 @@
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
 use rowlock_model::scope::duration_text;
-use rowlock_program::START_UP_ADVICE;
+use rowlock_program::{START_UP_ADVICE, driver};
 
 use super::http;
 use super::recording::Recording;
+use super::run::Behavior;
 use super::waiting::may_be_late;
 
 /// Returns everything that the searches with this recording have left out. The likeliest cause of
@@ -15,7 +16,41 @@ pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
     let mut all = Vec::from_iter(recording.denials.leftover(&recording.name));
     all.extend(abandoned_run(recording).or_else(|| unexercised(recording, may_fail)));
     all.extend(recording.stops_when_idle().then(Leftover::idle_stop));
+    all.extend(unfollowed_timers(recording));
     all.extend(unexplored_times(recording));
+    all
+}
+
+/// Returns a clause of the scope for each way in which the program's timers were not followed to
+/// their end, or not one by one.
+fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
+    let any =
+        |applies: fn(&Behavior) -> bool| recording.steps().any(|step| applies(&step.behavior));
+    let clause = |text: &str| Leftover::new(LeftoverKind::Timers, text);
+    let mut all = Vec::new();
+    if any(|behavior| behavior.drops_work) {
+        let note = Note::assumption(format!(
+            "`{}` was stopped with work pending after its last response, because its timers kept \
+             sending statements, as a periodic task does; that later work was not checked",
+            recording.name
+        ));
+        all.push(clause("no repetitions of periodic tasks").notes([note]));
+    }
+    if any(|behavior| behavior.leaves_timer) {
+        let horizon = driver::horizon(recording.limits.max_delay);
+        let horizon = duration_text(horizon.as_millis() as u64);
+        all.push(clause(&format!("idle timers followed for {horizon}")));
+    }
+    if any(|behavior| behavior.has_late_timer) {
+        all.push(clause("timers may fire late"));
+    }
+    if any(|behavior| {
+        behavior.is_between_requests
+            && behavior.has_received_request
+            && behavior.next_timer.is_some()
+    }) {
+        all.push(clause("no timers between requests"));
+    }
     all
 }
 
@@ -66,7 +101,7 @@ fn unexercised(recording: &Recording, may_fail: bool) -> Option<Leftover> {
     Some(leftover)
 }
 
-/// Returns the leftovers that concern the pauses, timers and timeouts of the program.
+/// Returns the leftovers that concern the pauses and timeouts of the program.
 fn unexplored_times(recording: &Recording) -> Vec<Leftover> {
     let limits = recording.time.seconds.iter();
     let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
@@ -84,12 +119,6 @@ fn unexplored_times(recording: &Recording) -> Vec<Leftover> {
             LeftoverKind::Pauses,
             "sleeps and wakes up many times in some runs; once it had done so often, its further \
              wake-ups during a pause of another process were skipped",
-        ),
-        (
-            recording.steps().any(|step| step.behavior.drops_work),
-            LeftoverKind::PendingWork,
-            "was stopped with work pending after its last response, because its timers kept \
-             sending statements, as a periodic task does; that later work was not checked",
         ),
         (
             recording.has_timed_out,

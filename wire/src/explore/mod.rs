@@ -65,6 +65,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::Supervision;
+use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_oracle::{Answer, AnswerKind};
 use rowlock_program::{Denial, Exit, Program, ServerState};
@@ -90,6 +91,9 @@ pub struct ProgramLimits {
     pub timeout: Duration,
     /// How often in a row a run may repeat the same requests with the same replies.
     pub repeats: u32,
+    /// The longest pause of the search. It also sets the [horizon](rowlock_program::driver::horizon)
+    /// up to which a program is followed while its timers have no visible effect.
+    pub max_delay: Duration,
     /// The time after which no program is started or continued, on the clock of [`limits::now`].
     pub deadline: Option<Instant>,
     /// Returns whether the user has asked to stop.
@@ -101,6 +105,7 @@ impl Default for ProgramLimits {
         ProgramLimits {
             timeout: Duration::from_secs(10),
             repeats: 10,
+            max_delay: Duration::from_millis(Bounds::default().max_delay_ms),
             deadline: None,
             is_interrupted: || false,
         }

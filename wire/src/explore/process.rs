@@ -4,7 +4,7 @@
 //! process gives each a value that depends on the process and on the simulated clock, and sends the
 //! recorded requests with those values. Each reply selects the next node of the recording.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
@@ -71,6 +71,8 @@ pub(super) async fn act(
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
     let mut time = start;
+    // An input that has arrived, with its time, while the program first gets the timers before it.
+    let mut postponed = None;
     loop {
         let step = next.and_then(|node| Some((node, recording.borrow().step(node)?)));
         let Some((node, step)) = step else {
@@ -124,7 +126,13 @@ pub(super) async fn act(
             let session = idle.remove(at);
             in_flight.push(send(host, origin, session, request, rewriter.as_ref()));
         }
+        if let Some((input, arrival)) = postponed.take() {
+            time = arrival;
+            next = waiting::follow(recording, host, (node, input), time);
+            continue;
+        }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
+        let silence = Cell::new(None);
         let reply = async {
             match in_flight.next().await {
                 Some(reply) => Arrival::Reply(reply),
@@ -137,7 +145,8 @@ pub(super) async fn act(
         if has_virtual_time {
             let listeners = listening.iter().filter_map(|at| Some((*at, idle.get(at)?)));
             let notification = waiting::notification(listeners).map(Arrival::Notification);
-            let timer = waiting::timer(recording, host, (node, &step), time, awaits_reply);
+            let timer =
+                waiting::timer(recording, host, (node, &step), time, awaits_reply, &silence);
             waits.extend([
                 notification.boxed_local(),
                 timer.map(Arrival::Timer).boxed_local(),
@@ -152,7 +161,7 @@ pub(super) async fn act(
             host.observe_coarse_time();
             has_timed_out |= now - since >= wait.max(SHORTEST_TIMEOUT);
         }
-        let input = match arrival {
+        let mut input = match arrival {
             Arrival::Reply((at, session, reply)) => {
                 idle.insert(at, session);
                 let error = reply.response.error();
@@ -182,6 +191,13 @@ pub(super) async fn act(
                 Input::Timer
             }
         };
+        if let Some(silence) = silence.get().filter(|_| input != Input::Timer) {
+            host.observe_coarse_time();
+            if let Some(timers) = silence.timers_before(now) {
+                postponed = Some((std::mem::replace(&mut input, timers), now));
+                time = silence.since;
+            }
+        }
         next = waiting::follow(recording, host, (node, input), time);
     }
 }

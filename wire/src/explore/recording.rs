@@ -88,6 +88,10 @@ pub(super) enum Input {
     Start,
     /// The passing of time until one of the program's timers makes it do something.
     Timer,
+    /// The passing of this many microseconds, in which the program's timers expire without a visible
+    /// effect. They can still change its reaction to the next input. For example, a timeout may only
+    /// abandon a request, so that the program ignores the reply.
+    SilentTimers(i64),
     /// Notifications for the idle session with this number. They are in the `report` of the reply.
     Notification(usize, ClientReply),
     /// A reply to the outstanding request of a session.
@@ -96,6 +100,13 @@ pub(super) enum Input {
     Request(Arc<str>),
     /// The response of an HTTP service to the call with this number.
     Response(usize, Arc<Exchange>),
+}
+
+impl Input {
+    /// Returns whether the input lets time pass and timers expire.
+    pub(super) fn is_timer(&self) -> bool {
+        matches!(self, Input::Timer | Input::SilentTimers(_))
+    }
 }
 
 /// The recorded reaction of a program to one input, such as a reply of the database.
@@ -348,7 +359,7 @@ impl Recording {
     }
 
     pub(super) fn has_virtual_time(&self) -> bool {
-        rowlock_program::is_supervision_available()
+        self.program.can_have_virtual_time()
     }
 
     /// Returns whether `is_wanted` accepts the `Sharing` of any node, which says whether the node
@@ -412,13 +423,14 @@ impl Recording {
         // incomplete.
         let is_timeout = matches!(recorded, Err(Stop::Cancels))
             && self.has_virtual_time()
-            && (input == Input::Timer || time > time_before);
+            && (input.is_timer() || time > time_before);
         self.has_timed_out |= is_timeout;
         let step = (!is_timeout).then(|| self.accept(node, &input, recorded));
         let step = step.flatten();
         let depends_on_time = self.has_virtual_time()
             && (is_timed
-                || matches!(input, Input::Start | Input::Timer)
+                || input == Input::Start
+                || input.is_timer()
                 || step.as_deref().is_none_or(Step::uses_time));
         let parent = &mut self.nodes[node];
         parent.timed.extend(depends_on_time.then(|| input.clone()));
@@ -468,7 +480,7 @@ impl Recording {
         step.content = self.content(parent, input, &step.behavior);
         let is_same = |id: &NodeId| self.recorded(*id).content == step.content;
         step.is_repeated = step.wakeups > 0 && self.path_to(parent).iter().any(is_same);
-        let is_dormant = matches!(step.behavior.waking, Waking::Never | Waking::NotSoon);
+        let is_dormant = matches!(step.behavior.waking, Waking::Never | Waking::Unknown);
         if step.behavior.exit.is_none() && !is_dormant {
             self.suspended.push_back((self.nodes.len(), pair));
         }
@@ -655,9 +667,9 @@ fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
         // A new HTTP request is progress.
         Input::Request(_) => node.hash(&mut hasher),
         // So is the passing of time, which `WAKEUPS_MAX` bounds.
-        Input::Timer if step.behavior.waking.micros() > 0 => node.hash(&mut hasher),
+        _ if step.behavior.waking.micros() > 0 => node.hash(&mut hasher),
         Input::Response(_, exchange) => exchange.hash(&mut hasher),
-        Input::Start | Input::Timer => {}
+        Input::Start | Input::Timer | Input::SilentTimers(_) => {}
     }
     for call in &step.behavior.calls {
         call.form().hash(&mut hasher);

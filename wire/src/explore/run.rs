@@ -3,6 +3,7 @@
 //! Bytes are sent only while the program is idle, and to one connection at a time. Its behavior
 //! then does not depend on how fast Rowlock or the program runs.
 
+mod backend;
 mod backlog;
 mod deferred;
 mod live;
@@ -11,22 +12,23 @@ mod timers;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use regex::{Captures, Regex};
-use rowlock_engine::limits::{count_work, now};
+use rowlock_engine::limits::count_work;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
+use rowlock_program::driver::{Driven, Input, Reaction};
 use rowlock_program::{
     Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
 };
 
 use self::backlog::Backlog;
 use self::deferred::Deferred;
-pub(super) use self::timers::Waking;
+pub(super) use self::timers::{Waking, last_silent_timer};
 use super::calls::{Exchange, RecordedCall};
 use super::clock::real_time_micros;
 use super::supervision::Denials;
@@ -36,24 +38,10 @@ use super::virtual_clock::VirtualClock;
 use super::{ProgramLimits, Stop, listens, sql_of};
 use crate::{ClientConnection, Demand, Greeting};
 
-/// The shortest and the longest pause between two checks for idleness.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
-
-/// The first pause between checks for idleness, if the supervisor reports when the program begins
-/// to wait. That report ends the pause early, so it can be longer than the usual first pause.
-const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
-
-/// The multiple of its timeout for which a program may compute without a request, for example to
-/// start on a busy machine.
-const BUSY_FACTOR: u32 = 6;
-
 /// The nominal duration of starting a program. Rowlock's own tests measure time limits with a clock
 /// that counts work instead of real time, and each start advances it by this much. See
 /// [`count_work`].
 pub const START_WORK: Duration = Duration::from_millis(20);
-
-/// How long a program may wait for a file lock, which a process outside the check may hold briefly.
-const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The actions of a program between two replies.
 #[derive(Clone, Debug)]
@@ -83,6 +71,11 @@ pub(super) struct Behavior {
     /// Whether the program is an HTTP server that is stopped after its last response, although one
     /// of its timers would make it do more work.
     pub(super) drops_work: bool,
+    /// Whether the program still had a timer when Rowlock stopped following its sleep, so that it
+    /// may do more work later than the search has looked.
+    pub(super) leaves_timer: bool,
+    /// Whether a timer has expired late, because the clock has jumped over silent ticks.
+    pub(super) has_late_timer: bool,
     /// Whether the program has received the idle signal, which asks a worker to shut down. The
     /// other fields include its reaction to the signal.
     pub(super) is_told_idle: bool,
@@ -102,6 +95,9 @@ pub(super) struct Behavior {
     /// The number of timers that expired without any visible effect during the sleep before this
     /// step.
     pub(super) silent_timers: u32,
+    /// The time of the last of those timers, in microseconds since the start of the sleep. A slow
+    /// reply can arrive then, so timers beyond the longest allowed pause do not count.
+    pub(super) last_silent_timer: Option<i64>,
     /// Whether the program read its virtual wall clock in this step.
     pub(super) has_read_clock: bool,
     /// Whether the program read its virtual monotonic clock in this step.
@@ -128,6 +124,8 @@ impl Behavior {
             has_received_request: false,
             is_between_requests: false,
             drops_work: false,
+            leaves_timer: false,
+            has_late_timer: false,
             is_told_idle: false,
             is_catching_up: false,
             output: String::new(),
@@ -135,6 +133,7 @@ impl Behavior {
             events: Vec::new(),
             waking: Waking::default(),
             silent_timers: 0,
+            last_silent_timer: None,
             has_read_clock: false,
             has_read_monotonic_clock: false,
             next_timer: None,
@@ -181,15 +180,12 @@ pub(super) enum WhenIdle {
 
 /// A running program with its connections.
 pub(super) struct Run {
-    instance: Instance,
+    program: Box<dyn Driven>,
     greeting: Greeting,
     denials: Denials,
     /// The number of operations, such as network connections, that the supervisor had denied when
     /// the program was last idle.
     known_denials: usize,
-    /// Whether the supervisor has reported that the program began to wait, the last time that it
-    /// became idle.
-    is_announced: bool,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
     /// The program's calls to HTTP services that have not been reported in a [`Behavior`] yet.
@@ -267,11 +263,10 @@ impl Run {
         count_work(START_WORK);
         let active_since = real_time_micros();
         Ok(Run {
-            instance: program.start_supervised(environment, supervision.allow_network, files)?,
+            program: program.start_driven(environment, supervision.allow_network, files)?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
-            is_announced: false,
             links: BTreeMap::new(),
             sessions: 0,
             new_calls: Vec::new(),
@@ -299,9 +294,13 @@ impl Run {
     /// Returns whether the program has acted on its own since it became idle, as it does when a
     /// timeout expires.
     pub(super) fn has_moved_on(&mut self) -> bool {
-        self.instance
-            .poll(Duration::ZERO)
-            .map_or(true, |activities| self.receive(activities))
+        let reaction = self.program.react();
+        reaction.map_or(true, |reaction| self.receive(reaction))
+    }
+
+    /// Returns the program's process, unless the program runs in memory.
+    fn instance(&self) -> Option<&Instance> {
+        self.program.instance()
     }
 
     /// Queues the reply to the outstanding request of a session.
@@ -321,13 +320,14 @@ impl Run {
     pub(super) fn respond(&mut self, number: usize, exchange: &Exchange) {
         self.active_since = real_time_micros();
         let (id, call) = self.calls[number].take().expect("a call gets one response");
-        self.instance.respond(id, &exchange.response_to(&call));
+        self.program
+            .give(Input::Response(id, &exchange.response_to(&call)));
     }
 
     /// Sends the program the HTTP request with this title, such as `POST /orders`.
     pub(super) fn send_request(&mut self, title: &str) {
         self.active_since = real_time_micros();
-        self.instance.send_request(title);
+        self.program.give(Input::Request(title));
     }
 
     /// Queues notifications for an idle session, or the error that ends it.
@@ -343,103 +343,6 @@ impl Run {
         let slept = self.wait_until_idle(limits)?;
         let behavior = self.take_behavior(slept, limits);
         self.look_ahead(behavior, limits)
-    }
-
-    /// Lets the program run until it is idle, and returns the real time for which it hung or slept
-    /// in between. Also fails if the program was denied an essential operation, or waits for the
-    /// database while it holds a file lock.
-    fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
-        let slept = self.follow_until_idle(limits);
-        self.denials.record(&self.instance);
-        let has_failed = has_failed(self.exit.as_ref(), &self.responses);
-        let denials = self.instance.denials();
-        let known = std::mem::replace(&mut self.known_denials, denials.len());
-        let fatal = denials.into_iter().enumerate().find(|(at, denial)| {
-            // A denied DNS lookup ends the run only if the program has failed, or has looked up
-            // another host after its first statement. A lookup at startup is usually for telemetry
-            // or the like.
-            let needs_name = (denial.is_lookup() && has_failed)
-                || (denial.is_foreign_lookup() && self.sessions > 0);
-            denial.ends_run() || (needs_name && *at >= known)
-        });
-        if fatal.is_none() && self.awaits_reply() && self.instance.holds_private_file_lock() {
-            return Err(Stop::FileLock);
-        }
-        fatal.map_or(slept, |(_, denial)| Err(Stop::Denied(denial)))
-    }
-
-    fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
-        let start = now();
-        let mut slept = Duration::ZERO;
-        let first_interval = if std::mem::take(&mut self.is_announced) {
-            ANNOUNCEMENT_PATIENCE
-        } else {
-            POLL_INTERVALS.0
-        };
-        let mut interval = first_interval;
-        loop {
-            limits.check()?;
-            if slept > limits.timeout || now() - start > limits.timeout * BUSY_FACTOR {
-                return Err(self
-                    .instance
-                    .server_state()
-                    .map_or(Stop::Hangs, Stop::ServerHangs));
-            }
-            let is_idle = self.exit.is_some() || self.instance.is_idle()?;
-            let activities = self.instance.take_activities();
-            if self.receive(activities) {
-                interval = POLL_INTERVALS.0;
-                continue;
-            }
-            if is_idle && self.answer_one()? {
-                interval = first_interval;
-                continue;
-            }
-            if is_idle && self.stop_finished_server() {
-                continue;
-            }
-            if is_idle && self.is_catching_up(limits) && self.instance.post_idle_signal()? {
-                interval = first_interval;
-                continue;
-            }
-            // An idle program that has no request outstanding may be starting, or sleeping.
-            if is_idle
-                && (self.exit.is_some() || self.awaits_reply() || !self.arrivals().is_empty())
-            {
-                break;
-            }
-            match self.when_idle {
-                WhenIdle::Tell if is_idle && self.instance.offer_idle_signal()? => {
-                    interval = first_interval;
-                    continue;
-                }
-                WhenIdle::Return if is_idle => break,
-                _ => {}
-            }
-            if is_idle && self.instance.awaits_file_lock() {
-                if slept >= FILE_LOCK_PATIENCE {
-                    return Err(Stop::FileLock);
-                }
-            } else if is_idle && self.patience().is_some_and(|patience| slept >= patience) {
-                slept = Duration::ZERO;
-                break;
-            }
-            let before = Instant::now();
-            let is_announced = self.instance.wait(interval)?;
-            self.is_announced |= is_announced;
-            interval = if is_announced {
-                POLL_INTERVALS.0
-            } else {
-                (interval * 2).min(POLL_INTERVALS.1)
-            };
-            if is_idle {
-                slept += before.elapsed();
-            }
-        }
-        self.note_clock_reading();
-        self.events
-            .extend(self.instance.take_events().into_iter().map(Arc::from));
-        Ok(slept)
     }
 
     /// Returns whether the program only repeats its poll of the database to make up for missed
@@ -481,7 +384,7 @@ impl Run {
     /// Returns the HTTP requests that can be sent to the idle program next, each by its title, such
     /// as `POST /orders`.
     fn arrivals(&self) -> Vec<Arc<str>> {
-        let server = self.instance.server_state().filter(|_| self.exit.is_none());
+        let server = self.program.server_state().filter(|_| self.exit.is_none());
         server.map_or(Vec::new(), |state| {
             let awaits_timer = state.sent > 0 && self.patience() == Some(Duration::ZERO);
             state.arrivals(self.awaits_reply() || awaits_timer).to_vec()
@@ -492,18 +395,19 @@ impl Run {
     fn stop_finished_server(&mut self) -> bool {
         let stops = self.is_finished_server() && self.next_timer().is_none();
         if stops {
-            self.instance.stop_server();
+            self.program.give(Input::Stop);
             self.is_stopped = true;
         }
         stops
     }
 
-    /// Buffers what the program has sent. Returns whether anything has happened.
-    fn receive(&mut self, activities: Vec<Activity>) -> bool {
-        let calls = self.instance.take_calls();
-        let has_activity = !activities.is_empty() || !calls.is_empty();
-        self.new_calls.extend(calls);
-        for activity in activities {
+    /// Buffers what the program has sent. Returns whether there was any traffic.
+    fn receive(&mut self, reaction: Reaction) -> bool {
+        let has_activity = !reaction.activities.is_empty() || !reaction.calls.is_empty();
+        self.new_calls.extend(reaction.calls);
+        self.events
+            .extend(reaction.events.into_iter().map(Arc::from));
+        for activity in reaction.activities {
             match activity {
                 Activity::Connected(id) => {
                     let link = Link {
@@ -551,11 +455,11 @@ impl Run {
             }
             let output = link.connection.take_output();
             if !output.is_empty() {
-                self.instance.send(id, &output);
+                self.program.give(Input::Send(id, &output));
             }
             if ends && !link.awaits_reply {
                 self.closed.extend(link.session);
-                self.instance.close(id);
+                self.program.give(Input::Close(id));
                 self.links.remove(&id);
                 return Ok(true);
             }
@@ -589,8 +493,10 @@ impl Run {
             self.listens |= listens(&request);
             self.backlog.note_request(session, &request);
             let is_last = !link.connection.is_pipelining();
-            let stack = self.instance.stack(id, sql_of(&request), is_last);
-            stacks.extend((!stack.is_empty()).then_some((session, stack)));
+            if let Some(instance) = self.program.instance_mut() {
+                let stack = instance.stack(id, sql_of(&request), is_last);
+                stacks.extend((!stack.is_empty()).then_some((session, stack)));
+            }
             requests.push((
                 session,
                 rename_local_object(request, self.greeting.dialect, &mut self.names),
@@ -600,21 +506,22 @@ impl Run {
         closed.retain(|_| exit.is_none() || self.is_stopped);
         closed.sort_unstable();
         self.responses.sort();
-        let server = self.instance.server_state().unwrap_or_default();
-        let all_output = self.instance.output();
-        let output = all_output.get(self.printed..).unwrap_or_default();
-        self.printed = all_output.len();
-        let stdout = exit.is_some().then(|| self.instance.stdout());
+        let server = self.program.server_state().unwrap_or_default();
+        let output = self.take_output();
+        let ended = self.program.instance_mut().filter(|_| exit.is_some());
+        let stdout = ended.map(Instance::stdout);
         if !self.awaits_reply() {
             self.backlog.note_sleep();
         }
         let is_catching_up = self.is_catching_up(limits);
-        let is_told_idle = self.instance.take_idle_signal();
+        let is_told_idle = self
+            .program
+            .instance_mut()
+            .is_some_and(Instance::take_idle_signal);
         if is_told_idle {
             self.backlog.note_signal();
         }
         Behavior {
-            dialect: self.greeting.dialect,
             requests,
             stacks,
             calls: self.take_calls(),
@@ -624,19 +531,30 @@ impl Run {
             arrivals: self.arrivals(),
             has_received_request: server.sent > 0,
             is_between_requests: server.is_unoccupied() && !server.has_responded(),
-            drops_work: false,
             is_told_idle,
             is_catching_up,
-            output: hide_port(output, self.instance.endpoint().port),
+            output,
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),
-            waking: Waking::None,
-            silent_timers: 0,
             has_read_clock: std::mem::take(&mut self.has_read_clock),
             has_read_monotonic_clock: self.take_monotonic_reading(),
             next_timer: self.next_timer().filter(|_| self.exit.is_none()),
             slept,
+            ..Behavior::empty(self.greeting.dialect)
         }
+    }
+
+    /// Returns what the program has printed since the last call.
+    fn take_output(&mut self) -> String {
+        let Some(instance) = self.program.instance_mut() else {
+            return String::new();
+        };
+        let all = instance.output();
+        let printed = std::mem::replace(&mut self.printed, all.len());
+        hide_port(
+            all.get(printed..).unwrap_or_default(),
+            instance.endpoint().port,
+        )
     }
 }
 

@@ -23,11 +23,20 @@ const MILLISECOND: i64 = 1_000;
 /// for neither.
 pub(super) const LEADS: [i64; 2] = [13_100, 14_137];
 
-/// Rounds the length of a sleep to a multiple of `TIME_GRID`, in microseconds. Adding 3 ms first
-/// gives a sleep that is slightly shorter than a round duration, such as 999.99 ms, the same result
-/// as one that is slightly longer.
+/// The microseconds that are added to the length of a sleep before it is rounded down. A sleep that
+/// is slightly shorter than a round duration, such as 999.99 ms, then gives the same result as one
+/// that is slightly longer.
+const ROUNDING_MARGIN: i64 = 3_000;
+
+/// Rounds the length of a sleep to a multiple of `TIME_GRID`, in microseconds.
 pub(super) fn coarse_duration(duration: Duration) -> i64 {
-    (duration.as_micros() as i64 + 3_000) / TIME_GRID * TIME_GRID
+    (duration.as_micros() as i64 + ROUNDING_MARGIN) / TIME_GRID * TIME_GRID
+}
+
+/// Returns the longest sleep that [`coarse_duration`] rounds to `micros`, a multiple of `TIME_GRID`.
+pub(super) fn longest_duration(micros: i64) -> Duration {
+    let longest = micros.max(0) + TIME_GRID - ROUNDING_MARGIN - 1;
+    Duration::from_micros(longest.unsigned_abs())
 }
 
 /// The wall clock of one run.

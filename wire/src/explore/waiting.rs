@@ -1,6 +1,6 @@
 //! The waits of a supervised program for timers and notifications.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use rowlock_engine::protocol::ClientReply;
-use rowlock_explorer::runtime::{SimHost, SimSession, Wake};
+use rowlock_explorer::runtime::{SimHost, SimSession, TimerKind, Wake};
 use rowlock_model::Host;
 use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
@@ -75,60 +75,102 @@ pub(super) fn may_be_late(step: &Step) -> bool {
     step.wakeups >= WAKEUPS_MAX / 2
 }
 
+/// The timers of a program that expire without a visible effect while it waits for another input.
+/// They can still change its reaction to that input, so the program gets them first. A pause of the whole
+/// program, after which it finds the input and its overdue timers together, is another run: in that
+/// one, the explorer passes over the first timer.
+#[derive(Clone, Copy)]
+pub(super) struct Silence {
+    /// The time at which the wait began.
+    pub(super) since: i64,
+    /// The microseconds from then until the first timer.
+    first: i64,
+    /// The microseconds from then until the last timer without a visible effect.
+    last: i64,
+}
+
+impl Silence {
+    /// Returns the input for the timers that precede another input which arrives at `now`, if any.
+    pub(super) fn timers_before(self, now: i64) -> Option<Input> {
+        let waited = now - self.since;
+        (waited >= self.first).then(|| Input::SilentTimers(waited.min(self.last)))
+    }
+}
+
 /// Waits until a timer makes the program act. The program has been waiting at `node` of the
 /// recording, whose step is `step`, since the time `since`. Never returns if no timer has an
-/// effect.
+/// effect. Sets `silence` once it is known that timers without an effect come first.
 pub(super) async fn timer(
     recording: &RefCell<Recording>,
     host: &SimHost,
     (node, step): (NodeId, &Step),
     mut since: i64,
     awaits_reply: bool,
+    silence: &Cell<Option<Silence>>,
 ) -> Awakening {
     if step.behavior.is_between_requests {
         return pending().await;
     }
     let has_work = awaits_reply || !step.behavior.arrivals.is_empty();
-    let wait_until = async |name, due, is_silent| {
+    let wait_until = async |due, kind| {
         let wake = Wake {
             due,
             wait: step.kind(),
-            is_silent,
+            kind,
             may_be_late: may_be_late(step),
         };
-        host.name_step(name);
         let is_timeout = host.wake(wake).await;
         host.observe_coarse_time();
         (host.peek_coarse_time(), is_timeout)
     };
     // Finding out whether a timer has an effect needs an extra run of the program. If a reply or an
     // HTTP request is likely to arrive first, postpone that until the timer is due.
+    let mut is_slow_reply = false;
     if let Some(wait) = step.behavior.next_timer.filter(|_| has_work) {
         let due = since + wait.max(TIME_GRID);
-        let (now, _) = wait_until(TIMER_STEP, due, true).await;
+        host.name_step(TIMER_STEP);
+        let (now, is_timeout) = wait_until(due, TimerKind::Silent).await;
         since = if now == due { since } else { now };
+        is_slow_reply = is_timeout;
     }
     let mut is_awake = false;
-    while step.behavior.next_timer.is_some() {
+    while let Some(first) = step.behavior.next_timer {
         let woken = follow(recording, host, (node, Input::Timer), since);
         let Some(woken) = woken.and_then(|woken| recording.borrow().step(woken)) else {
             return cut_off(host).await;
         };
+        if let Some(last) = woken.behavior.last_silent_timer.filter(|_| !is_awake) {
+            silence.set(Some(Silence {
+                since,
+                first: first.max(TIME_GRID),
+                last,
+            }));
+            // Stop the clock once, so that a slow reply can arrive after all of these timers.
+            if is_slow_reply {
+                host.name_step(TIMER_STEP);
+                wait_until(since + last, TimerKind::LastSilent).await;
+            }
+        }
         let due = match woken.behavior.waking {
             Waking::After(0) if is_awake => {
                 let is_timeout = false;
                 return Awakening { since, is_timeout };
             }
             Waking::After(micros) => since + micros,
-            // The program's timers have had no effect for a long time, but one may be due much
-            // later, so it cannot count as finished.
-            Waking::NotSoon if !has_work && !recording.borrow().is_server() => {
+            // A worker that may act later cannot count as finished.
+            Waking::Unknown if !has_work && !recording.borrow().is_server() => {
                 recording.borrow_mut().cut_off(&Stop::NeverExits);
                 return cut_off(host).await;
             }
-            Waking::NotSoon | Waking::Never | Waking::None => break,
+            Waking::Unknown | Waking::Never | Waking::None => break,
         };
-        let (now, is_timeout) = wait_until(WAKE_STEP, due, woken.is_silent()).await;
+        let kind = if woken.is_silent() {
+            TimerKind::Silent
+        } else {
+            TimerKind::Visible
+        };
+        host.name_step(WAKE_STEP);
+        let (now, is_timeout) = wait_until(due, kind).await;
         if now == due {
             return Awakening { since, is_timeout };
         }

@@ -1,11 +1,15 @@
-//! Tests of the protocol front end, with raw messages and with tokio-postgres.
+//! Tests of the protocol front end, with raw messages and with tokio-postgres, and of the search of
+//! programs, with scripted ones.
 //!
-//! The expected values come from PostgreSQL. `wire/README.md` explains how to run the tests on it.
+//! The expected messages come from PostgreSQL. `wire/README.md` explains how to run their tests on it.
 
 mod copy;
+mod driver;
 mod flow;
 mod mysql;
 mod requests;
+mod scripted;
 mod server;
 mod support;
+mod timers;
 mod types;

@@ -19,7 +19,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::finding::Finding;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PausePoint, PointKind};
-use rowlock_model::program::{START_STEP, WAKE_STEP};
+use rowlock_model::program::{START_STEP, TIMER_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
@@ -867,6 +867,11 @@ impl Follower<'_, '_> {
             }
             None if late_start(event).is_some() => self.run.start_late(process)?,
             None if is_wake(event) => drop(self.run.wake(process)?),
+            None if event.statement.is_none() && event.step.as_deref() == Some(TIMER_STEP) => {
+                if let Some(driver) = self.run.members[process].driver_mut() {
+                    driver.has_due_timers = true;
+                }
+            }
             _ => return Ok(false),
         }
         Ok(true)

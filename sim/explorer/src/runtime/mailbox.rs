@@ -100,6 +100,20 @@ pub(crate) struct Sleep {
     pub(crate) caller: &'static Location<'static>,
 }
 
+/// What a timer does to an external program. If the timer fires while the explorer is delaying a reply
+/// to that program, this decides whether the delay continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum TimerKind {
+    /// The program acts, for example by sending a statement. That ends the delay.
+    Visible,
+    /// The program does nothing visible, except perhaps to close connections. The delay continues.
+    Silent,
+    /// The program does nothing visible, but this is its last such timer before it acts. The silent
+    /// timers may have changed its memory, as a timeout does that abandons a request. So the reply may
+    /// arrive now, or the delay may continue.
+    LastSilent,
+}
+
 /// The next timer of an external program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Wake {
@@ -110,9 +124,8 @@ pub struct Wake {
     /// without the values. If [`TimeUse::timeouts`](crate::TimeUse::timeouts) contains it, the
     /// timer is a timeout that the program handles, and may fire before the reply arrives.
     pub wait: u64,
-    /// Whether the program does nothing when the timer fires, except perhaps to close connections.
-    /// If the explorer is delaying a reply to the program, it then keeps doing so after this timer.
-    pub is_silent: bool,
+    /// What the timer does to the program.
+    pub kind: TimerKind,
     /// Whether the clock may pass this timer without stopping while some process is paused. This is
     /// set once the program has woken up many times. A program that polls while it waits for the
     /// paused process would otherwise appear never to exit.

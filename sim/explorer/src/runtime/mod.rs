@@ -21,7 +21,7 @@ pub use handles::{SimHost, SimSession, SimTask};
 pub(crate) use mailbox::{
     EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, response_outcome,
 };
-pub use mailbox::{RequestOrigin, Wake};
+pub use mailbox::{RequestOrigin, TimerKind, Wake};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
 
 /// The event by which a worker in the live mode asks to be started again.

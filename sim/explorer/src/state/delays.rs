@@ -35,7 +35,7 @@ use super::programs::START_REQUEST;
 use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Pending};
 use crate::program::TimeUse;
-use crate::runtime::Wake;
+use crate::runtime::{TimerKind, Wake};
 
 /// Converts microseconds to units of `TIME_GRID` (10 ms), rounding down. The result is capped to
 /// the 30 bits in which a [`Pause`] stores it.
@@ -148,6 +148,16 @@ impl GlobalState {
         (id == request && self.outstanding(process).next().is_some()).then_some(wake)
     }
 
+    /// Returns whether the last silent timer during a slow reply can fire now. The clock has stopped
+    /// here only so that the reply can follow that timer, so the reply must wait for it.
+    fn is_last_silent_timer_due(&self, process: usize) -> bool {
+        self.wake_of(process).is_some_and(|(_, wake)| {
+            wake.kind == TimerKind::LastSilent
+                && self.outstanding(process).next().is_some()
+                && self.may_wake(process, wake)
+        })
+    }
+
     /// Returns whether performing `request` now counts as a delay. By default, an external
     /// program's oldest request that can complete is performed first, and performing another one is
     /// a delay. Timers, nondeterministic choices and incoming HTTP requests never count.
@@ -193,7 +203,7 @@ impl GlobalState {
         let pause = self.pause(process);
         match choice {
             Choice::Step(_, request) if self.timeout_of(process, request.0).is_some() => true,
-            Choice::Step(..) if pause.is_held() => false,
+            Choice::Step(..) if pause.is_held() || self.is_last_silent_timer_due(process) => false,
             // A program that is paused before its first step can either take that step late or
             // start afresh now. The two differ only if it measures elapsed time, so otherwise only
             // the late start is explored.
@@ -482,13 +492,12 @@ impl GlobalState {
     ///
     /// The request also ends the process's pause, unless it is a timer that fires while a reply is
     /// outstanding and to which the program does not react. The reply then stays delayed until a
-    /// later timer.
+    /// later timer, or may arrive now if this is the [last](TimerKind::LastSilent) such timer.
     pub(super) fn begin_step(&mut self, process: usize, request: u32) {
-        if self
-            .timeout_of(process, request)
-            .is_none_or(|wake| !wake.is_silent)
-        {
-            self.set_pause(process, Pause::default());
+        match self.timeout_of(process, request).map(|wake| wake.kind) {
+            None | Some(TimerKind::Visible) => self.set_pause(process, Pause::default()),
+            Some(TimerKind::Silent) => {}
+            Some(TimerKind::LastSilent) => self.release(process),
         }
         let may_depart = request != START_REQUEST && self.state.budget.delays > 0;
         if may_depart && self.is_delay(process, request) {
@@ -511,10 +520,15 @@ impl GlobalState {
             return;
         }
         for process in 0..self.state.processes.len() {
-            let pause = self.pause(process);
-            if pause.is_held() {
-                self.set_pause(process, Pause::new(pause.steps_left(), true));
-            }
+            self.release(process);
+        }
+    }
+
+    /// Allows a process to resume, if it is paused.
+    fn release(&mut self, process: usize) {
+        let pause = self.pause(process);
+        if pause.is_held() {
+            self.set_pause(process, Pause::new(pause.steps_left(), true));
         }
     }
 

@@ -88,7 +88,7 @@ impl Instance {
 
     /// Marks the start of a request to an idle server with virtual timers. The timeouts of the
     /// waits that are now in progress are suspended, so that background threads do not wake up
-    /// during the request. [`send_request`](Self::send_request) calls this.
+    /// during the request. Sending a [request](crate::driver::Input::Request) calls this.
     pub fn begin_request(&mut self) {
         if let Some((clock, supervisor)) = self.clock_and_supervisor() {
             clock.request_start = Some(supervisor.elapsed());

@@ -35,6 +35,7 @@ impl Recording {
             }
             Input::Start => "another random seed or start time".to_owned(),
             Input::Timer => "the time at which it wakes up".to_owned(),
+            Input::SilentTimers(_) => "timers that expire before its next input".to_owned(),
             Input::Notification(..) => "the time at which it is notified".to_owned(),
             Input::Request(title) => format!("the time at which {title} arrives"),
             Input::Response(..) => "the response of a service".to_owned(),

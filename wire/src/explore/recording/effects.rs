@@ -100,7 +100,11 @@ pub(super) fn shows_change(input: &Input) -> bool {
     let results = match input {
         Input::Notification(..) => return true,
         Input::Reply(_, reply) => results(&reply.response),
-        Input::Start | Input::Timer | Input::Request(_) | Input::Response(..) => &[],
+        Input::Start
+        | Input::Timer
+        | Input::SilentTimers(_)
+        | Input::Request(_)
+        | Input::Response(..) => &[],
     };
     results
         .iter()

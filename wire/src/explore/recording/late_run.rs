@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use rowlock_engine::database::{Engine, Progress, Response};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_program::driver::SleepEnd;
 
 use super::alignment::{Alignment, Condition};
 use super::seed_comparison::bind_symbols;
 use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording, Step};
 use crate::explore::Stop;
-use crate::explore::run::{Behavior, Run, Waking};
+use crate::explore::run::{Behavior, Run, Waking, last_silent_timer};
 
 /// The maximum number of requests or timers that only maintain connections, such as pings, in one
 /// step of a run that repeats a recorded history with long pauses. Beyond it, the run counts as
@@ -28,6 +29,14 @@ pub(super) enum Reaction {
     /// The run has done these other things, or the same things on a session that is not equivalent
     /// to the recorded one.
     Other(Behavior),
+}
+
+/// What a timer has made a late run do while it waited for a slow reply.
+pub(super) struct TimerEffect {
+    pub(super) reaction: Behavior,
+    /// When the last earlier timer without such an effect expired, in microseconds since the start of
+    /// the wait.
+    pub(super) last_silent_timer: Option<i64>,
 }
 
 /// A run that gets the inputs of a recorded history again, but after long pauses. If it behaves
@@ -79,12 +88,12 @@ impl<'a> LateRun<'a> {
 
     /// Expires the timers that are due until `time`, and returns the first reaction to one that
     /// does more than maintain connections with pings, settings and type lookups.
-    pub(super) fn expire_until(&mut self, time: i64) -> Result<Option<Behavior>, Stop> {
+    pub(super) fn expire_until(&mut self, time: i64) -> Result<Option<TimerEffect>, Stop> {
         let follower = &mut self.follower;
         let recording = follower.recording;
         let nothing = Behavior::empty(recording.greeting.dialect);
         let earlier = std::mem::replace(&mut follower.alignment.unpaired, nothing.clone());
-        let has_acted = self
+        let sleep = self
             .run
             .expire_until(time, &recording.limits, |run, reaction| {
                 follower.alignment.add(reaction);
@@ -92,7 +101,10 @@ impl<'a> LateRun<'a> {
                 Ok(follower.alignment.is_ahead())
             })?;
         let reaction = std::mem::replace(&mut follower.alignment.unpaired, earlier);
-        Ok(has_acted.then_some(reaction))
+        Ok((sleep.end == SleepEnd::Acted).then(|| TimerEffect {
+            reaction,
+            last_silent_timer: last_silent_timer(&sleep, recording.limits.max_delay),
+        }))
     }
 
     /// Gives the run the input of a recorded step at `time`, and compares its reaction with that step.
@@ -113,7 +125,8 @@ impl<'a> LateRun<'a> {
                 follower.serve_upkeep(&mut self.run, recorded)?;
                 // A timer of the pool may come before the one that ends the recorded sleep.
                 let alignment = &follower.alignment;
-                let sleeps_on = matches!(waking, Waking::After(_))
+                let sleeps_on = own == Input::Timer
+                    && matches!(waking, Waking::After(_))
                     && alignment.has_replaced()
                     && !alignment.is_ahead()
                     && alignment.has_work(recorded);

@@ -41,6 +41,7 @@ impl Driver<'_> {
         match input {
             Input::Start => {}
             Input::Timer => return run.wake(self.limits),
+            Input::SilentTimers(micros) => return run.expire_silent_timers(*micros, self.limits),
             Input::Notification(session, reply) => run.notify(*session, &concrete(run, reply)),
             Input::Reply(session, reply) => run.reply(*session, &concrete(run, reply)),
             Input::Request(title) => run.send_request(title),

@@ -132,7 +132,7 @@ impl<'a> Sequel<'a> {
             round.calls.append(&mut behavior.calls);
             round.has_failed |= !matches!(behavior.exit, None | Some(Exit::Success));
             let waking = std::mem::take(&mut behavior.waking);
-            if behavior.exit.is_some() || matches!(waking, Waking::Never | Waking::NotSoon) {
+            if behavior.exit.is_some() || matches!(waking, Waking::Never | Waking::Unknown) {
                 break;
             }
             self.time += waking.micros();

@@ -90,7 +90,9 @@ enum Departure {
     /// The program has acted on a timer that is not due in the recorded step with this index.
     Timeout(usize),
     /// A timer has made the program fail while it waited for the reply of the step with this index.
-    GivesUp(usize),
+    /// If other timers had expired in that wait without a visible effect, the second field is the
+    /// time of the last one, in microseconds since the start of the wait.
+    GivesUp(usize, Option<i64>),
     /// The run could not be started or compared to its end, or has done more than the recorded one.
     Lost,
 }
@@ -229,6 +231,18 @@ impl Recording {
         parent.map_or(0, |(parent, _)| self.recorded(*parent).kind())
     }
 
+    /// Returns whether a late run may pause before the input of a node. It may not where a pause is
+    /// known to make the run differ. Nor may it lengthen a recorded wait during which silent timers
+    /// have expired, because that wait has ended just before a timer with an effect.
+    fn admits_pause(&self, id: NodeId) -> bool {
+        let is_silence =
+            |id: NodeId| matches!(self.nodes[id].parent, Some((_, Input::SilentTimers(_))));
+        let parent = self.nodes[id].parent.as_ref();
+        !is_silence(id)
+            && !parent.is_some_and(|(parent, _)| is_silence(*parent))
+            && !self.time.punctual.contains(&self.wait_before(id))
+    }
+
     /// Returns whether the input of a node is a database reply or an HTTP response, and the program
     /// has a timer that could fire first if that input is slow.
     fn has_timer_before(&self, id: NodeId) -> bool {
@@ -278,10 +292,9 @@ impl Recording {
     /// node, and that timer is not yet known to be a timeout. A run that tests pauses must then
     /// fire it.
     fn has_unknown_timer(&self, id: NodeId) -> bool {
-        let wait = self.wait_before(id);
         self.has_timer_before(id)
-            && !self.time.timeouts.contains(&wait)
-            && !self.time.punctual.contains(&wait)
+            && self.admits_pause(id)
+            && !self.time.timeouts.contains(&self.wait_before(id))
     }
 
     /// Repeats the history `path` with the longest pause before each input, and records which
@@ -299,19 +312,29 @@ impl Recording {
                 compares_values: !self.time.measures_time,
                 has_slow_replies: true,
             };
-            let is_late = |id: &&NodeId| !self.time.punctual.contains(&self.wait_before(**id));
+            let is_late = |id: &&NodeId| self.admits_pause(**id);
             let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
             let shifts = Vec::from_iter((0..path.len()).map(shift));
-            let has_learned = match self.departure(server, trial, |at| shifts[at]) {
-                Departure::None => return,
+            let (departure, actions) = self.repeat_late(server, trial, |at| shifts[at]);
+            let has_learned = match departure {
+                Departure::None => {
+                    if !trial.compares_values
+                        && self.do_timers_change_values(server, trial, &shifts, &actions)
+                    {
+                        self.assume_timeouts(path);
+                    }
+                    return;
+                }
                 Departure::Timeout(at) => self.learn_timeout(path[at]),
-                Departure::GivesUp(at)
-                    if self.goes_on_if_only_late_at(server, trial, &shifts[..=at]) =>
+                Departure::GivesUp(at, last_silent_timer)
+                    if self.goes_on_if_only_late_at(server, trial, &shifts[..=at])
+                        || last_silent_timer
+                            .is_some_and(|wait| self.notices_wait(server, trial, at, wait)) =>
                 {
                     self.learn_timeout(path[at])
                 }
                 // Failing after a timeout is like a crash, so the search need not fire this timer.
-                Departure::GivesUp(at) => {
+                Departure::GivesUp(at, _) => {
                     self.has_timed_out = true;
                     let wait = self.wait_before(path[at]);
                     self.time.punctual.insert(wait)
@@ -326,12 +349,50 @@ impl Recording {
             if !trial.compares_values {
                 // The run has ended before it reached the later timers, so assume that they are all
                 // timeouts.
-                let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
-                let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
-                self.time.timeouts.extend(waits);
+                self.assume_timeouts(path);
                 return;
             }
         }
+    }
+
+    /// Records that every untested timer in the history `path` is a timeout.
+    fn assume_timeouts(&mut self, path: &[NodeId]) {
+        let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
+        let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
+        self.time.timeouts.extend(waits);
+    }
+
+    /// Returns whether a timer without a visible effect has changed a value that a late run has sent,
+    /// as a timeout does that turns the status `ok` into `late`. That run has been delayed by `shifts`
+    /// and has performed `actions`. Its values cannot be compared with the recorded ones, since the
+    /// pauses change them too. So they are compared with those of a run that has the same pauses, but
+    /// in which no timer fires during a pause.
+    fn do_timers_change_values(
+        &self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        shifts: &[i64],
+        actions: &[u64],
+    ) -> bool {
+        let trial = Trial {
+            has_slow_replies: false,
+            ..trial
+        };
+        self.repeat_late(server, trial, |at| shifts[at]).1 != actions
+    }
+
+    /// Tests a program that fails on a timeout if the reply of the step with the index `late` is very
+    /// slow. Returns whether it already behaves differently if that reply takes `wait` microseconds,
+    /// in which only timers without a visible effect expire.
+    fn notices_wait(
+        &self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        late: usize,
+        wait: i64,
+    ) -> bool {
+        let departure = self.departure(server, trial, |at| if at < late { 0 } else { wait });
+        !matches!(departure, Departure::None | Departure::GivesUp(..))
     }
 
     /// Records that a timer makes the program act while it waits for the input of a node. If that
@@ -366,7 +427,8 @@ impl Recording {
                 first + last - previous
             }
         };
-        previous != first && self.departure(server, trial, shift) != Departure::GivesUp(late)
+        previous != first
+            && !matches!(self.departure(server, trial, shift), Departure::GivesUp(at, _) if at == late)
     }
 
     /// Repeats the history of `trial` in a new run, and returns the first difference from the
@@ -378,7 +440,19 @@ impl Recording {
         trial: Trial<'_>,
         shift: impl Fn(usize) -> i64,
     ) -> Departure {
+        self.repeat_late(server, trial, shift).0
+    }
+
+    /// Like [`departure`](Self::departure), but also returns the hashes of the run's actions before the
+    /// difference. They include the values that it has sent, even if `trial` does not compare those.
+    fn repeat_late(
+        &self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        shift: impl Fn(usize) -> i64,
+    ) -> (Departure, Vec<u64>) {
         let path = trial.path;
+        let mut actions = Vec::new();
         let shifts = Vec::from_iter((0..path.len()).map(shift));
         let mut follow = || {
             let mut run = LateRun::start(self, path, server, trial.compares_values, shifts[0])?;
@@ -395,8 +469,8 @@ impl Recording {
                     }
                     match run.expire_until(time) {
                         Ok(None) => {}
-                        Ok(Some(reaction)) if self.gives_up(&reaction) => {
-                            return Some(Departure::GivesUp(at));
+                        Ok(Some(effect)) if self.gives_up(&effect.reaction) => {
+                            return Some(Departure::GivesUp(at, effect.last_silent_timer));
                         }
                         _ => return Some(Departure::Timeout(at)),
                     }
@@ -412,6 +486,7 @@ impl Recording {
                 match reaction {
                     Reaction::Same(behavior) if !is_derived(&behavior) => {
                         run.bind_symbols(&behavior, step).then_some(())?;
+                        actions.extend(effects(&behavior, true));
                     }
                     Reaction::Other(late)
                         if self.only_polls_sooner(
@@ -431,7 +506,7 @@ impl Recording {
             }
             (!run.is_ahead()).then_some(Departure::None)
         };
-        follow().unwrap_or(Departure::Lost)
+        (follow().unwrap_or(Departure::Lost), actions)
     }
 
     /// Returns whether the program fails in `behavior` without sending or reporting anything.
@@ -456,7 +531,7 @@ impl Recording {
             && actual.len() > recorded.len()
             && recorded.iter().all(|effect| actual.contains(effect));
         if self.has_timer_before(id) && self.gives_up(behavior) {
-            Departure::GivesUp(at)
+            Departure::GivesUp(at, None)
         } else if adds && self.has_timer_at(id) {
             Departure::Timeout(at)
         } else {

@@ -2,7 +2,7 @@
 //!
 //! Most servers have timers at that point, but only to close idle connections. So the timers are
 //! expired in advance, and the server counts as stopped right after its response unless one of them
-//! does more than that.
+//! does more than that. A periodic timer is followed only up to a limit, which the verdict then states.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Run {
     /// Returns whether the program is a server that has responded and has no statement outstanding.
     /// Some frameworks commit after the response.
     pub(super) fn is_finished_server(&self) -> bool {
-        self.instance
+        self.program
             .server_state()
             .is_some_and(|state| state.has_responded())
             && self.exit.is_none()
@@ -64,6 +64,8 @@ impl Run {
             let mut next = self.expire_timers(limits)?;
             closed.append(&mut next.closed);
             slept += next.waking.micros();
+            last.leaves_timer |= next.leaves_timer;
+            last.has_late_timer |= next.has_late_timer;
             let is_quiet =
                 next.requests.is_empty() && next.events.is_empty() && next.calls.is_empty();
             let has_work = !is_quiet
@@ -89,6 +91,7 @@ impl Run {
                 let work = Behavior {
                     waking,
                     closed,
+                    last_silent_timer: None,
                     ..work
                 };
                 self.deferred.ahead = Some((work, periods));

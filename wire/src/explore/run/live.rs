@@ -1,30 +1,34 @@
 //! The inputs that a run gets from the scheduler of the live mode: its timers, and the numbers of jobs.
 
+use std::time::Duration;
+
+use rowlock_program::Instance;
+use rowlock_program::driver::{Pace, SleepLimit};
+
 use super::{Behavior, Run};
 use crate::explore::{ProgramLimits, Stop};
-
-/// The number of overdue timers that one wake-up expires at most. A program that catches up on a
-/// periodic timer has many.
-const EXPIRIES_MAX: usize = 100;
 
 impl Run {
     /// Asks a producer, the program that adds jobs to the queue, to add a job. It does so by
     /// writing the job's number to the producer's standard input.
     pub(in crate::explore) fn request_job(&mut self, job: u32) -> Result<(), Stop> {
-        Ok(self.instance.write_line(&job.to_string())?)
+        if let Some(instance) = self.program.instance_mut() {
+            instance.write_line(&job.to_string())?;
+        }
+        Ok(())
     }
 
     /// Returns whether a producer, the program that adds jobs to the queue, has yet to read a job
     /// number that was written to its standard input.
     pub(in crate::explore) fn has_unread_job(&self) -> bool {
-        self.instance.has_unread_line()
+        self.instance().is_some_and(Instance::has_unread_line)
     }
 
     /// Returns the time at which the first timer of the idle program is due, in microseconds since
     /// 1970.
     pub(in crate::explore) fn timer_due(&self) -> Option<i64> {
         let start = self.clock.as_ref()?.start;
-        let deadline = self.instance.supervisor()?.next_deadline()?;
+        let deadline = self.program.clock().next_timer?;
         let micros = i64::try_from(deadline.as_nanos().div_ceil(1_000)).ok()?;
         start.checked_add(micros).filter(|_| self.exit.is_none())
     }
@@ -35,13 +39,8 @@ impl Run {
         time: i64,
         limits: &ProgramLimits,
     ) -> Result<Behavior, Stop> {
-        for _ in 0..EXPIRIES_MAX {
-            if self.has_acted() || self.timer_due().is_none_or(|due| due > time) {
-                break;
-            }
-            self.instance.expire_timer();
-            self.wait_until_idle(limits)?;
-        }
-        Ok(self.take_behavior(std::time::Duration::ZERO, limits))
+        let limit = SleepLimit::Until(self.elapsed_at(time));
+        self.follow_sleep(limit, Pace::FINE, limits, |run| Ok(run.has_acted()))?;
+        Ok(self.take_behavior(Duration::ZERO, limits))
     }
 }

@@ -2,36 +2,16 @@
 //!
 //! Most timers belong to a language runtime or a driver and have no visible effect. The explorer
 //! therefore sees one sleep that lasts until the first timer after which the program does
-//! something.
+//! something. The [driver](rowlock_program::driver::sleep) decides when each timer expires.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rowlock_model::program::TIME_GRID;
+use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, Sleep, SleepEnd, SleepLimit, horizon};
+use rowlock_program::{Instance, Supervisor};
 
 use super::{Behavior, Run};
-use crate::explore::virtual_clock::coarse_duration;
+use crate::explore::virtual_clock::{coarse_duration, longest_duration};
 use crate::explore::{ProgramLimits, Stop};
-
-/// Two limits on consecutive timers without a visible effect. After the first number, the program
-/// is assumed to be idle, provided that `SILENCE` has passed too. After the second, it is assumed
-/// to hang.
-const SILENT_TIMERS: (u32, u32) = (200, 20_000);
-
-/// The least simulated time for which a program's timers must have had no visible effect before it
-/// is assumed to be idle.
-const SILENCE: Duration = Duration::from_secs(60);
-
-/// The amount by which the clock jumps while a timer without a visible effect ticks at least twice
-/// as often, as the lag monitors of event loops do. That saves firing every tick, but other timers
-/// can fire up to this much too late.
-const COARSE_STEP: Duration = Duration::from_millis(100);
-
-/// The number of consecutive timers without a visible effect after which the clock advances in
-/// larger jumps, so that a fast periodic timer need not fire for every tick.
-const FAST_TICKS: u32 = 10;
-
-/// The real time that a program gets for a response from the network, before its timers fire.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How a sleep of a program ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,9 +23,9 @@ pub(in crate::explore) enum Waking {
     After(i64),
     /// The program has no timer, so no amount of time wakes it.
     Never,
-    /// The program has timers, but so many have expired without a visible effect, for so long, that
-    /// it is assumed to stay idle.
-    NotSoon,
+    /// The program has not acted for as long as Rowlock has followed it, but still has a timer. It
+    /// may act later.
+    Unknown,
 }
 
 impl Waking {
@@ -57,15 +37,36 @@ impl Waking {
     }
 }
 
+/// Returns when the last timer of a sleep expired that had no visible effect and came before the
+/// one that ended the sleep. The time is in microseconds since the start of the sleep, rounded to
+/// `TIME_GRID`, and is less than `limit`.
+pub(in crate::explore) fn last_silent_timer(sleep: &Sleep, limit: Duration) -> Option<i64> {
+    let end = match sleep.end {
+        SleepEnd::Acted => sleep.length.min(limit),
+        SleepEnd::NoTimer | SleepEnd::Limit => limit,
+    };
+    let mut times = sleep.silent_timers.iter().map(|at| coarse_duration(*at));
+    times.rfind(|at| (1..coarse_duration(end)).contains(at))
+}
+
 impl Run {
     /// Sets the program's wall clock and monotonic clock for the next input. `time` is the
     /// simulated server's time in microseconds since 1970, rounded down to `TIME_GRID`.
     pub(in crate::explore) fn set_time(&mut self, time: i64) {
         self.set_wall_clock(time);
-        if let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) {
-            let elapsed = (time - clock.start).max(0).unsigned_abs();
-            supervisor.set_elapsed(Duration::from_micros(elapsed));
-        }
+        let elapsed = self.elapsed_at(time);
+        self.program.set_elapsed(elapsed);
+    }
+
+    /// Returns what the program's monotonic clock shows at `time`, which is in microseconds since
+    /// 1970. That is zero for a program with the real clocks.
+    pub(super) fn elapsed_at(&self, time: i64) -> Duration {
+        let micros = self.clock.as_ref().map_or(0, |clock| time - clock.start);
+        Duration::from_micros(micros.max(0).unsigned_abs())
+    }
+
+    fn supervisor(&self) -> Option<&Supervisor> {
+        self.instance()?.supervisor()
     }
 
     /// Returns whether the run can be given an input at `time` without its clocks going backward.
@@ -76,32 +77,37 @@ impl Run {
     /// Returns the microseconds until the first timer of the idle program is due, rounded to
     /// `TIME_GRID`.
     pub(super) fn next_timer(&self) -> Option<i64> {
-        let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
-        let wait = supervisor
-            .next_deadline()?
-            .saturating_sub(supervisor.elapsed());
-        Some(coarse_duration(wait))
+        self.time_to_next_timer().map(coarse_duration)
+    }
+
+    fn time_to_next_timer(&self) -> Option<Duration> {
+        let clock = self.program.clock();
+        Some(clock.next_timer?.saturating_sub(clock.elapsed))
     }
 
     /// Returns whether the program has read its monotonic clock since the last call.
     pub(super) fn take_monotonic_reading(&self) -> bool {
-        self.instance
-            .supervisor()
-            .is_some_and(|s| s.take_monotonic_clock_read())
+        self.supervisor()
+            .is_some_and(Supervisor::take_monotonic_clock_read)
     }
 
-    fn set_wall_clock(&mut self, time: i64) {
-        if let (Some(clock), Some(supervisor)) = (&mut self.clock, self.instance.supervisor()) {
-            clock.set(time);
-            supervisor.set_wall_clock(clock.shown());
+    pub(super) fn set_wall_clock(&mut self, time: i64) {
+        let Some(clock) = &mut self.clock else {
+            return;
+        };
+        clock.set(time);
+        let shown = clock.shown();
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.set_wall_clock(shown);
         }
     }
 
     /// Records whether the idle program has read its wall clock.
     pub(super) fn note_clock_reading(&mut self) {
-        if let (Some(clock), Some(supervisor)) = (&mut self.clock, self.instance.supervisor())
-            && supervisor.take_wall_clock_read()
-        {
+        let has_read = self
+            .supervisor()
+            .is_some_and(Supervisor::take_wall_clock_read);
+        if let Some(clock) = self.clock.as_mut().filter(|_| has_read) {
             clock.note_reading();
             self.has_read_clock = true;
         }
@@ -112,14 +118,11 @@ impl Run {
     /// Returns `None` if the program has the real clocks, or has no timer, notification or standard
     /// input that Rowlock could wake it with.
     pub(super) fn patience(&self) -> Option<Duration> {
-        let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
-        match supervisor.next_deadline() {
-            None if !self.listens && !self.instance.has_stdin() => None,
-            _ if !self.instance.has_peers() => Some(Duration::ZERO),
-            deadline => {
-                let gap = deadline.map(|at| at.saturating_sub(supervisor.elapsed()));
-                Some(NETWORK_PATIENCE.min(gap.unwrap_or(Duration::MAX)))
-            }
+        self.clock.as_ref()?;
+        match self.time_to_next_timer() {
+            None if !self.listens && !self.instance().is_some_and(Instance::has_stdin) => None,
+            _ if !self.instance().is_some_and(Instance::has_peers) => Some(Duration::ZERO),
+            wait => Some(RESPONSE_PATIENCE.min(wait.unwrap_or(Duration::MAX))),
         }
     }
 
@@ -135,111 +138,88 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
-    /// Expires the timers that are due until the time `end`, each at its own time, and passes each
-    /// reaction of the program to `matters`. Stops and returns `true` as soon as `matters` returns
-    /// `true`.
-    ///
-    /// Once many timers have had no effect, the clock moves by at least a quarter of the time so
-    /// far, so that a periodic timer does not have to fire thousands of times.
+    /// Expires the timers that are due within `micros`, which are known to have no visible effect.
+    /// Returns the program's reaction, which is empty unless one of them has an effect after all.
+    pub(in crate::explore) fn expire_silent_timers(
+        &mut self,
+        micros: i64,
+        limits: &ProgramLimits,
+    ) -> Result<Behavior, Stop> {
+        let limit = self.limit_after(micros);
+        let sleep = self.sleep_until_action(limit, limits)?;
+        let slept = match sleep.end {
+            SleepEnd::Acted => coarse_duration(sleep.length),
+            SleepEnd::NoTimer | SleepEnd::Limit => micros,
+        };
+        let behavior = Behavior {
+            waking: Waking::After(slept),
+            ..self.take_behavior(Duration::ZERO, limits)
+        };
+        self.look_ahead(behavior, limits)
+    }
+
+    /// Returns the limit for a sleep that ends after the timers that are due within `micros`, when
+    /// their times are rounded to `TIME_GRID`.
+    fn limit_after(&self, micros: i64) -> SleepLimit {
+        SleepLimit::Until(self.program.clock().elapsed + longest_duration(micros))
+    }
+
+    /// Expires the timers that are due until the time `end`, at a coarse pace, and passes each
+    /// reaction of the program to `matters`. The sleep ends as soon as `matters` returns `true`.
     pub(in crate::explore) fn expire_until(
         &mut self,
         end: i64,
         limits: &ProgramLimits,
         mut matters: impl FnMut(&mut Run, Behavior) -> Result<bool, Stop>,
-    ) -> Result<bool, Stop> {
-        let Some(start) = self.clock.as_ref().map(|clock| clock.time) else {
-            return Ok(false);
-        };
-        let mut now = start;
-        for expired in 0..SILENT_TIMERS.0 {
-            let is_due = |wait: &i64| self.exit.is_none() && *wait <= end - now;
-            let Some(mut wait) = self.next_timer().filter(is_due) else {
-                break;
-            };
-            if wait > 0 && expired >= FAST_TICKS {
-                wait = wait.max((now - start) / 4 / TIME_GRID * TIME_GRID);
-            }
-            now = end.min(now + wait);
-            self.set_time(now);
-            self.instance.expire_timer();
-            self.wait_until_idle(limits)?;
+    ) -> Result<Sleep, Stop> {
+        let now = self.clock.as_ref().map_or(end, |clock| clock.time);
+        self.follow_sleep(self.limit_after(end - now), Pace::COARSE, limits, |run| {
             let reaction = Behavior {
                 // `take_behavior` omits an exit while requests are outstanding, but the caller
                 // needs to see it.
-                exit: self.exit.clone(),
-                ..self.take_behavior(Duration::ZERO, limits)
+                exit: run.exit.clone(),
+                ..run.take_behavior(Duration::ZERO, limits)
             };
-            if matters(self, reaction)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+            matters(run, reaction)
+        })
+    }
+
+    fn sleep_until_action(
+        &mut self,
+        limit: SleepLimit,
+        limits: &ProgramLimits,
+    ) -> Result<Sleep, Stop> {
+        let server = self.program.server_state();
+        self.follow_sleep(limit, Pace::FINE, limits, |run| {
+            Ok(run.has_acted() || run.program.server_state() != server)
+        })
     }
 
     /// Expires timers until the program does something.
     pub(super) fn expire_timers(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
-        let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) else {
-            unreachable!("only a supervised program sleeps");
-        };
-        let start = supervisor.elapsed();
-        let start_time = clock.time;
-        let mut previous_delay = 0;
-        let mut fast_ticks = 0;
-        let server = self.instance.server_state();
-        let real_start = Instant::now();
-        for expired in 0..SILENT_TIMERS.1 {
-            // The program may be polling an external service, such as Redis, for a lock that
-            // another run holds. No amount of virtual time would end that wait.
-            if real_start.elapsed() > limits.timeout
-                && !self.instance.unscheduled_services().is_empty()
-            {
-                return Err(Stop::Hangs);
-            }
-            let supervisor = self.instance.supervisor().expect("it had one before");
-            let mut delay = supervisor
-                .next_deadline()
-                .map(|at| at.saturating_sub(start));
-            let slept = supervisor.elapsed() - start;
-            let is_fast = delay.is_some_and(|delay| delay <= slept + COARSE_STEP / 2);
-            fast_ticks = if is_fast { fast_ticks + 1 } else { 0 };
-            if fast_ticks > FAST_TICKS {
-                // Expiring a timer moves the clock slightly beyond it, so allow for a small error
-                // when rounding.
-                let steps = (slept + COARSE_STEP / 10).as_micros() / COARSE_STEP.as_micros();
-                let coarse = delay.map(|delay| delay.max(COARSE_STEP * (steps as u32 + 1)));
-                supervisor.set_elapsed(start + coarse.unwrap_or_default());
-                delay = coarse;
-            }
-            let waking = match delay {
-                None => Waking::Never,
-                Some(delay) if delay > SILENCE && expired >= SILENT_TIMERS.0 => Waking::NotSoon,
-                Some(delay) => Waking::After(coarse_duration(delay)),
-            };
-            if let Waking::After(delay) = waking {
-                if std::mem::replace(&mut previous_delay, delay) != delay {
-                    self.set_wall_clock(start_time + delay);
-                }
-                self.instance.expire_timer();
-                self.wait_until_idle(limits)?;
-                if !self.has_acted() && self.instance.server_state() == server {
-                    continue;
-                }
-            } else if let Some(state) = &server
-                && !state.has_responded()
-                && !self.awaits_reply()
-                && self.arrivals().is_empty()
-            {
-                // Unlike a worker, a server is not finished just because it is idle.
-                return Err(Stop::ServerHangs(state.clone()));
-            }
-            let behavior = self.take_behavior(Duration::ZERO, limits);
-            return Ok(Behavior {
-                waking,
-                silent_timers: expired,
-                ..behavior
-            });
+        let limit = SleepLimit::Horizon(horizon(limits.max_delay));
+        let sleep = self.sleep_until_action(limit, limits)?;
+        // Unlike a worker, a server is not finished just because it is idle.
+        if let Some(state) = self.program.server_state()
+            && sleep.end != SleepEnd::Acted
+            && !state.has_responded()
+            && !self.awaits_reply()
+            && self.arrivals().is_empty()
+        {
+            return Err(Stop::ServerHangs(state));
         }
-        Err(Stop::Hangs)
+        Ok(Behavior {
+            waking: match sleep.end {
+                SleepEnd::Acted => Waking::After(coarse_duration(sleep.length)),
+                SleepEnd::NoTimer => Waking::Never,
+                SleepEnd::Limit => Waking::Unknown,
+            },
+            leaves_timer: sleep.end == SleepEnd::Limit,
+            has_late_timer: sleep.has_late_timer,
+            silent_timers: sleep.silent_timers.len() as u32,
+            last_silent_timer: last_silent_timer(&sleep, limits.max_delay),
+            ..self.take_behavior(Duration::ZERO, limits)
+        })
     }
 
     pub(super) fn has_acted(&self) -> bool {

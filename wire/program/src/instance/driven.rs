@@ -1,0 +1,121 @@
+//! Lets the [driver](crate::driver) run a process.
+
+use std::time::{Duration, Instant};
+
+use super::Instance;
+use crate::driver::{Clock, Driven, Input, Reaction};
+use crate::{ProgramError, ServerState};
+
+/// The shortest and the longest pause between two checks for idleness.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
+
+/// The first pause after an input, if the supervisor reports when the program begins to wait. That
+/// report ends the pause early, so it can be longer than the usual first pause.
+const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
+
+/// The pauses between the checks whether a process is idle. They grow while nothing happens.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    interval: Duration,
+    /// Whether the supervisor has reported since the last input that the program began to wait.
+    is_announced: bool,
+}
+
+impl Instance {
+    /// Returns what the program has done so far, without finding out whether it is idle. This is for
+    /// a program that runs at its own pace.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Instance::poll`].
+    pub fn reaction_so_far(&mut self) -> Result<Reaction, ProgramError> {
+        self.advance()?;
+        Ok(Reaction {
+            events: self.take_events(),
+            ..self.take_traffic()
+        })
+    }
+
+    fn take_traffic(&mut self) -> Reaction {
+        Reaction {
+            activities: std::mem::take(&mut self.activities),
+            calls: std::mem::take(&mut self.relay.calls),
+            ..Reaction::default()
+        }
+    }
+}
+
+impl Driven for Instance {
+    fn give(&mut self, input: Input<'_>) {
+        let is_announced = std::mem::take(&mut self.backoff.is_announced);
+        self.backoff.interval = ANNOUNCEMENT_PATIENCE * u32::from(is_announced);
+        match input {
+            Input::Send(connection, bytes) => self.send(connection, bytes),
+            Input::Close(connection) => self.close(connection),
+            Input::Response(connection, response) => {
+                self.send(connection, &response.encode());
+                self.close(connection);
+            }
+            Input::Request(title) => self.send_request(title),
+            Input::Proceed(thread) => self.proceed(thread),
+            Input::Timer => drop(self.expire_timer()),
+            Input::Stop => self.stop_server(),
+        }
+    }
+
+    fn react(&mut self) -> Result<Reaction, ProgramError> {
+        let is_idle = self.is_idle()?;
+        if !self.activities.is_empty() {
+            self.backoff.interval = Duration::ZERO;
+        }
+        let mut reaction = self.take_traffic();
+        if is_idle {
+            reaction.is_idle = true;
+            // A program that is still running may have written only a part of a line.
+            reaction.events = self.take_events();
+        }
+        Ok(reaction)
+    }
+
+    fn await_change(&mut self) -> Result<Duration, ProgramError> {
+        let interval = self
+            .backoff
+            .interval
+            .clamp(POLL_INTERVALS.0, POLL_INTERVALS.1);
+        // A server with virtual timers may be waiting for one of them.
+        if self.is_settled {
+            self.pass_time(interval);
+        }
+        let start = Instant::now();
+        let is_announced = self.wait(interval)?;
+        self.backoff.is_announced |= is_announced;
+        self.backoff.interval = interval * 2 * u32::from(!is_announced);
+        Ok(start.elapsed())
+    }
+
+    fn clock(&self) -> Clock {
+        self.supervisor()
+            .map_or_else(Clock::default, |supervisor| Clock {
+                elapsed: supervisor.elapsed(),
+                next_timer: supervisor.next_deadline(),
+            })
+    }
+
+    fn set_elapsed(&mut self, elapsed: Duration) {
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.set_elapsed(elapsed);
+        }
+    }
+
+    fn server_state(&self) -> Option<ServerState> {
+        Instance::server_state(self)
+    }
+
+    fn instance(&self) -> Option<&Instance> {
+        Some(self)
+    }
+
+    fn instance_mut(&mut self) -> Option<&mut Instance> {
+        Some(self)
+    }
+}

@@ -1,0 +1,234 @@
+//! Searches of scripted programs whose timers have no visible effect.
+
+use std::time::Duration;
+
+use rowlock_explorer::Explorer;
+use rowlock_model::http::Request;
+use rowlock_model::program::Supervision;
+use rowlock_model::verdict::{Bounds, Exploration, Verdict};
+use rowlock_program::driver::Driven;
+use rowlock_program::{Exit, Program};
+use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
+
+use crate::scripted::{Event, EventLoop, REQUEST, Scripted};
+use crate::support::engine;
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// Searches the runs of some programs, and requires that none leaves the value 1 in the table `log`.
+fn search(programs: &[Program], bounds: Bounds) -> Exploration {
+    let mut db = engine();
+    let server = db.protocol().unwrap();
+    server.start_clock(StartTime::now().micros());
+    let mut seeds = Seeds::default();
+    let specs = programs.iter().enumerate().map(|(position, program)| {
+        let client = Client {
+            name: format!("program{position}"),
+            position,
+            count: 1,
+            program: program.clone(),
+            may_fail: false,
+            limits: ProgramLimits::default(),
+            supervision: Supervision::default(),
+        };
+        client.into_process(server, &mut seeds)
+    });
+    let specs = Vec::from_iter(specs);
+    let explorer = Explorer::from_boxed(db)
+        .setup("CREATE TABLE log (n int)")
+        .bounds(bounds)
+        .allow_no_contention()
+        .at_end("no bad row", "SELECT n FROM log WHERE n = 1");
+    specs
+        .into_iter()
+        .fold(explorer, Explorer::add)
+        .run()
+        .unwrap()
+}
+
+fn verdict_of(start: fn() -> Box<dyn Driven>) -> Verdict {
+    search(&[Program::in_memory(start)], Bounds::default()).verdict
+}
+
+#[track_caller]
+fn assert_violated(verdict: &Verdict) {
+    assert!(matches!(verdict, Verdict::Violated(_)), "{verdict:?}");
+}
+
+/// Searches an HTTP server that has a silent timer of 100 ms, and writes the bad row `DELAY_S` seconds
+/// after its response.
+fn search_server<const DELAY_S: u64>() -> Exploration {
+    let start = || {
+        Scripted::start(|program, event| match event {
+            Event::Start => {
+                program.set_interval("monitor", Duration::from_millis(100));
+                program.listen();
+            }
+            Event::Request => program.connect(),
+            Event::Connected => program.send("view", "INSERT INTO log VALUES (0)"),
+            Event::Reply("view") => {
+                program.set_timeout("later", seconds(DELAY_S));
+                program.respond();
+            }
+            Event::Timer("later") => program.send("later", "INSERT INTO log VALUES (1)"),
+            _ => {}
+        })
+    };
+    let request = Request {
+        title: REQUEST.into(),
+        method: "POST".to_owned(),
+        path: "/view".to_owned(),
+        headers: Vec::new(),
+        body: String::new(),
+    };
+    let program = Program::in_memory(start).serving(&[request]);
+    search(&[program], Bounds::default())
+}
+
+#[test]
+fn a_silent_timer_does_not_hide_the_work_that_a_server_does_later() {
+    assert_violated(&search_server::<120>().verdict);
+    assert_violated(&search_server::<3_600>().verdict);
+}
+
+#[test]
+fn the_scope_states_how_long_the_timers_of_a_server_were_followed() {
+    let exploration = search_server::<7_200>();
+    assert_eq!(exploration.verdict, Verdict::Holds);
+    let scope = exploration.scope.to_string();
+    assert!(scope.contains("idle timers followed for 1 h"), "{scope}");
+    assert!(scope.contains("timers may fire late"), "{scope}");
+}
+
+/// Returns a program that sends a query with a timeout of 5 s, which only sets a flag. If the flag is
+/// set when the reply arrives, the program sends `after_timeout`. `add_timers` gives it further timers:
+/// `other` makes it report an event and clear the flag, and `fatal` makes it fail.
+fn impatient(after_timeout: &'static str, add_timers: fn(&mut EventLoop)) -> Box<dyn Driven> {
+    let mut has_timed_out = false;
+    let mut is_finishing = false;
+    Scripted::start(move |program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => {
+            program.set_timeout("timeout", seconds(5));
+            add_timers(program);
+            program.send("query", "SELECT n FROM log");
+        }
+        Event::Timer("timeout") => has_timed_out = true,
+        Event::Timer("other") if !is_finishing => {
+            has_timed_out = false;
+            program.report("gave up waiting");
+        }
+        Event::Timer("fatal") if !is_finishing => program.exit(Exit::Status(1)),
+        Event::Reply("query") => {
+            is_finishing = true;
+            let sql = if has_timed_out {
+                after_timeout
+            } else {
+                "INSERT INTO log VALUES (0)"
+            };
+            program.send("write", sql);
+        }
+        Event::Reply(_) => program.exit(Exit::Success),
+        Event::Timer(_) | Event::Request => {}
+    })
+}
+
+const BAD_WRITE: &str = "INSERT INTO log SELECT 1";
+
+#[test]
+fn a_slow_reply_arrives_between_a_silent_timeout_and_a_visible_timer() {
+    let start = || {
+        impatient(BAD_WRITE, |program| {
+            program.set_timeout("other", seconds(6))
+        })
+    };
+    assert_violated(&verdict_of(start));
+}
+
+#[test]
+fn a_slow_reply_follows_a_silent_timeout_among_the_ticks_of_another_timer() {
+    let start = || {
+        impatient(BAD_WRITE, |program| {
+            program.set_interval("monitor", Duration::from_millis(100));
+            program.set_timeout("other", seconds(6));
+        })
+    };
+    assert_violated(&verdict_of(start));
+}
+
+#[test]
+fn a_slow_reply_follows_a_silent_timeout_that_is_the_only_timer() {
+    assert_violated(&verdict_of(|| impatient(BAD_WRITE, |_| {})));
+}
+
+#[test]
+fn a_slow_reply_follows_a_silent_timeout_that_changes_only_a_value() {
+    let start = || impatient("INSERT INTO log VALUES (1)", |_| {});
+    assert_violated(&verdict_of(start));
+}
+
+#[test]
+fn a_slow_reply_arrives_between_a_silent_timeout_and_a_fatal_one() {
+    let start = || {
+        impatient(BAD_WRITE, |program| {
+            program.set_timeout("fatal", seconds(30))
+        })
+    };
+    assert_violated(&verdict_of(start));
+}
+
+#[test]
+fn a_slow_reply_follows_a_silent_timeout_when_the_sleep_of_another_program_ends() {
+    // The bad row is written only between the two statements of this program.
+    let sleeper = || {
+        Scripted::start(|program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("ping", "SELECT 1"),
+            Event::Reply("ping") => program.set_timeout("sleep", seconds(7)),
+            Event::Timer(_) => program.send("open", "INSERT INTO log VALUES (7)"),
+            Event::Reply("open") => program.send("close", "DELETE FROM log WHERE n = 7"),
+            _ => program.exit(Exit::Success),
+        })
+    };
+    let waiter = || {
+        impatient("INSERT INTO log SELECT 1 FROM log WHERE n = 7", |program| {
+            program.set_timeout("pool", seconds(1_800));
+        })
+    };
+    let bounds = Bounds {
+        delays: Some(1),
+        ..Bounds::default()
+    };
+    assert_violated(&search(&[sleeper, waiter].map(Program::in_memory), bounds).verdict);
+}
+
+#[test]
+fn a_program_that_survives_its_silent_timeout_holds() {
+    let start = || {
+        impatient("INSERT INTO log SELECT 2", |program| {
+            program.set_timeout("other", seconds(6));
+        })
+    };
+    assert_eq!(verdict_of(start), Verdict::Holds);
+}
+
+#[test]
+fn a_silent_timeout_expires_without_a_delay_while_a_statement_waits_for_a_lock() {
+    let holder = || {
+        Scripted::start(|program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("lock", "BEGIN; LOCK TABLE log"),
+            Event::Reply("lock") => program.set_timeout("work", seconds(10)),
+            Event::Timer(_) => program.send("commit", "COMMIT"),
+            _ => program.exit(Exit::Success),
+        })
+    };
+    let programs = [holder, || impatient(BAD_WRITE, |_| {})].map(Program::in_memory);
+    let bounds = Bounds {
+        delays: Some(0),
+        ..Bounds::default()
+    };
+    assert_violated(&search(&programs, bounds).verdict);
+}
