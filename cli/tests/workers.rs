@@ -95,6 +95,13 @@ fn a_lease_of_hours_is_not_a_lost_job() {
 }
 
 #[test]
+fn the_writes_of_workers_are_noticed_behind_a_pooler() {
+    let options = ["--pooler=2", "--episodes=6", "--delays=0"];
+    let checked = check(&options, &leasing_worker("1 hour"));
+    assert_reports(&checked, 0, &["no violation in 6 episodes"]);
+}
+
+#[test]
 fn a_handler_that_never_runs_does_not_pass() {
     let idle = shell_command("SELECT n FROM counter WHERE n < 0; poll 600; report job 0 handled");
     let options = ["--at-most-once=job * handled", "--episodes=2"];

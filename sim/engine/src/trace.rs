@@ -252,6 +252,13 @@ impl Tracer {
         self.writes
     }
 
+    /// Replaces the [`write_count`](Self::write_count). A tracer that stands for the tracer of
+    /// another server, as a pooler's does, must copy that server's count. It cannot count the
+    /// commits itself, because it gets no events while tracing is off.
+    pub(crate) fn set_write_count(&mut self, count: u64) {
+        self.writes = count;
+    }
+
     /// Records that a session requested, released or examined a lock, or used a sequence or a
     /// cursor. Every other statement on a user table requests a lock on it.
     #[inline]

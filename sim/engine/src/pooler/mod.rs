@@ -197,7 +197,8 @@ impl<D: Poolable> Pooler<D> {
             .collect()
     }
 
-    /// Runs `work` on the server and attributes the resulting trace events to the clients.
+    /// Runs `work` on the server, attributes the resulting trace events to the clients, and passes
+    /// on the server's count of committed writes.
     fn with_tracing<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
         if let Some(tracer) = self.db.tracer() {
             tracer.begin(self.trace.level());
@@ -207,6 +208,9 @@ impl<D: Poolable> Pooler<D> {
             // A prepared transaction belongs to no client.
             self.trace
                 .push(self.client_session(inner).unwrap_or(inner), trace);
+        }
+        if let Some(tracer) = self.db.tracer() {
+            self.trace.set_write_count(tracer.write_count());
         }
         result
     }
