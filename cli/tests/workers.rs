@@ -101,6 +101,62 @@ fn the_writes_of_workers_are_noticed_behind_a_pooler() {
     assert_reports(&checked, 0, &["no violation in 6 episodes"]);
 }
 
+/// The statements of a producer that adds a job, but waits only briefly for the lock on the table.
+const IMPATIENT_INSERT: &str = "SET lock_timeout = '2 s'; INSERT INTO counter VALUES ({n})";
+
+/// Checks that each job of a producer is handled exactly once, by a worker that locks the whole table
+/// and then executes `work`.
+fn check_producer(producer: &str, work: &str, options: &[&str]) -> (i32, String) {
+    let worker = shell_command(&format!(
+        "SELECT n FROM counter WHERE n > 0; poll 1; BEGIN; LOCK counter; {work}\
+         DELETE FROM counter WHERE n = :last; report job :last handled; COMMIT; again"
+    ));
+    let once = "--at-most-once=job {n} handled";
+    let common = [
+        JOBS[2],
+        JOBS[3],
+        producer,
+        once,
+        "--count=1",
+        "--episodes=12",
+    ];
+    let (code, text) = run(directory().path(), &[&common, options].concat(), &worker);
+    (code, Vec::from_iter(text.split_whitespace()).join(" "))
+}
+
+#[test]
+fn a_job_is_added_again_if_a_pause_has_made_its_sql_fail() {
+    let checked = check_producer(&format!("--enqueue={IMPATIENT_INSERT}"), "", &[]);
+    assert_reports(&checked, 0, &["no violation in 12 episodes"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
+    let directory = directory();
+    let script = directory.path().join("producer.sh");
+    let statements = IMPATIENT_INSERT.replace("{n}", "$1");
+    std::fs::write(&script, shell_command(&statements)).unwrap();
+    let producer = format!("--enqueue-command=sh {} {{n}}", script.display());
+    let checked = check_producer(&producer, "", &[]);
+    assert_reports(&checked, 0, &["no violation in 12 episodes"]);
+}
+
+#[test]
+fn a_job_is_not_added_again_if_the_producer_has_committed_before_it_failed() {
+    let log = "--rows=CREATE TABLE log (n int PRIMARY KEY)";
+    let producer = format!("--enqueue=INSERT INTO log VALUES ({{n}}); COMMIT; {IMPATIENT_INSERT}");
+    let checked = check_producer(&producer, "", &[log]);
+    assert_reports(&checked, 0, &["may or may not have been added"]);
+}
+
+#[test]
+fn a_producer_that_times_out_without_a_fault_ends_the_check() {
+    let producer = format!("--enqueue={IMPATIENT_INSERT}");
+    let checked = check_producer(&producer, "sleep 60; ", &["--delays=0"]);
+    assert_reports(&checked, 2, &["a job could not be added", "lock timeout"]);
+}
+
 #[test]
 fn a_handler_that_never_runs_does_not_pass() {
     let idle = shell_command("SELECT n FROM counter WHERE n < 0; poll 600; report job 0 handled");

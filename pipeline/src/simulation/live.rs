@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
-use rowlock_explorer::{OnProgress, ProcessResult, ProcessSpec, Reductions, Series, Worker};
+use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Worker};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::live::{
@@ -327,43 +327,32 @@ fn setup_supervision(case: &Case) -> Supervision {
     }
 }
 
-/// The error of the statement that adds a job.
-struct Refused(String);
-
-impl ProcessResult for Refused {
-    fn failure(self) -> Option<String> {
-        Some(self.0)
-    }
-}
-
 /// Returns the process that adds each job with a script.
 fn sql_producer(sql: Arc<str>) -> ProcessSpec {
-    ProcessSpec::new(ENQUEUE, move |mut worker: Worker| {
-        let sql = Arc::clone(&sql);
-        async move {
-            let mut session = worker.session();
-            let mut job = 0;
-            loop {
-                job += 1;
-                worker.host.await_job(job).await;
-                let sql = sql.replace(JOB_PLACEHOLDER, &job.to_string());
-                loop {
-                    let result = session.batch_execute(&sql).await;
-                    let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
-                        break;
-                    };
-                    if !matches!(
-                        error.class,
-                        ErrorClass::Deadlock | ErrorClass::Serialization
-                    ) {
-                        return Refused(error.to_string());
-                    }
-                    // The script may have begun a transaction.
-                    let _ = session.batch_execute("ROLLBACK").await;
-                }
+    ProcessSpec::new(ENQUEUE, move |worker| add_jobs(worker, Arc::clone(&sql)))
+}
+
+/// Runs the script `sql` whenever the scheduler asks for a job.
+async fn add_jobs(mut worker: Worker, sql: Arc<str>) {
+    let mut session = worker.session();
+    for job in 1.. {
+        worker.host.await_job(job).await;
+        let sql = sql.replace(JOB_PLACEHOLDER, &job.to_string());
+        loop {
+            let result = session.batch_execute(&sql).await;
+            let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
+                break;
+            };
+            // The script may have begun a transaction.
+            let _ = session.batch_execute("ROLLBACK").await;
+            if !matches!(
+                error.class,
+                ErrorClass::Deadlock | ErrorClass::Serialization
+            ) {
+                worker.host.await_retry(job, &error.to_string()).await;
             }
         }
-    })
+    }
 }
 
 /// Returns the client that adds jobs with a command, and the program to start for a job. The command

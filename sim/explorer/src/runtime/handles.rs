@@ -330,6 +330,15 @@ impl SimHost {
         self.emit(ENQUEUE, &[Value::text(job.to_string())]);
     }
 
+    /// Tells the scheduler of the live mode that adding the job with this number has failed for
+    /// `reason`, and waits until the job is to be added again. That happens only if an injected fault
+    /// may have caused the failure. The monitors already know of the job, so they get no event.
+    pub async fn await_retry(&self, job: u32, reason: &str) {
+        self.emit(super::PRODUCER_FAILURE_EVENT, &[Value::text(reason)]);
+        self.perform_one(ENQUEUE, &[ClientAction::Enqueue(job)])
+            .await;
+    }
+
     /// Records an HTTP response of an external program, or how it exits.
     pub fn answer(&self, answer: rowlock_oracle::Answer) {
         mailbox::with_current(|mailbox| mailbox.answers.push(answer));

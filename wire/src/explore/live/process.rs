@@ -103,12 +103,13 @@ pub(super) async fn work(
 
 /// Runs the producer, the program that adds a job whenever the scheduler asks for one. If the
 /// program is still running from an earlier job, it gets the job's number on its standard input.
-/// Otherwise it is started with `program_for`.
+/// Otherwise it is started with `program_for`. If it fails, the scheduler decides whether it is
+/// started again for the same job.
 pub(super) async fn produce(
     histories: &RefCell<Histories>,
     worker: Worker,
     program_for: &dyn Fn(u32) -> Program,
-) -> Ended {
+) {
     let host = &worker.host;
     let mut job = 1;
     host.await_job(job).await;
@@ -119,28 +120,36 @@ pub(super) async fn produce(
             .borrow_mut()
             .start(program, job.into(), host.tick(0));
         let ending = follow(histories, host, first, BTreeMap::new(), Some(&mut producer)).await;
-        let ending = match ending {
-            Ok(ending) => ending,
-            Err(Stalled { output }) => {
-                return Ended(Some(format!(
-                    "it waits without having committed job {}; the command must add and commit a \
-                     job after each line of its standard input, which never ends{}",
-                    producer.job,
-                    output_tail(&output)
-                )));
+        job = producer.job;
+        match job_after_run(&producer, ending) {
+            Ok(next) if next == job => {}
+            Ok(next) => {
+                job = next;
+                host.await_job(job).await;
             }
-        };
-        if let Some(failure) = ending.exit.failure() {
-            return Ended(Some(failure + &output_tail(&ending.output)));
-        }
-        job = match producer.job_for_next_run() {
-            Ok(job) => job,
-            Err(failure) => return Ended(Some(failure + &output_tail(&ending.output))),
-        };
-        if job != producer.job {
-            host.await_job(job).await;
+            Err(reason) => host.await_retry(job, &reason).await,
         }
     }
+}
+
+/// Returns the job for which to start the producer again after a run with this `ending`.
+///
+/// # Errors
+/// Returns a message for the user if the run has failed.
+fn job_after_run(producer: &Producer, ending: Result<Ending, Stalled>) -> Result<u32, String> {
+    let ending = ending.map_err(|Stalled { output }| {
+        format!(
+            "it waits without having committed job {}; the command must add and commit a job \
+             after each line of its standard input, which never ends{}",
+            producer.job,
+            output_tail(&output)
+        )
+    })?;
+    let next = match ending.exit.failure() {
+        Some(failure) => Err(failure),
+        None => producer.job_for_next_run(),
+    };
+    next.map_err(|failure| failure + &output_tail(&ending.output))
 }
 
 /// Waits until the explorer chooses one of `actions`, and returns its index. Waits forever if there

@@ -18,15 +18,17 @@ use super::places::{self, Place};
 use super::plan::{
     Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
+use super::submission::{Recovery, Submission};
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, PropertyKind};
-use crate::runtime::RESTART_EVENT;
+use crate::runtime::{EmittedEvent, PRODUCER_FAILURE_EVENT, RESTART_EVENT};
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
 
-/// The time after which a worker that has ended starts again, as under a process manager.
+/// The time after which a worker that has ended, or a producer that has failed, starts again, as
+/// under a process manager.
 const RESTART_DELAY: i64 = SECOND;
 
 /// The number of consecutive steps after which the clock advances although the workers have not
@@ -47,6 +49,8 @@ pub(super) enum Outcome {
     Lost(Quiet, Property),
     /// The process that adds the jobs does not finish.
     Blocked,
+    /// A fault has made that process fail halfway, so it is unknown whether its job exists.
+    JobInDoubt,
     /// Rowlock has stopped running a worker's program, for example because it has reached a limit.
     CutOff,
     /// The episode has reached the maximum number of steps.
@@ -103,6 +107,7 @@ pub(super) struct Deployment {
     pub(super) starts: BTreeMap<usize, i64>,
     /// The process that adds the jobs.
     pub(super) producer: Option<usize>,
+    submission: Submission,
     /// Whether the workers have finished starting, so that jobs may arrive.
     pub(super) is_ready: bool,
     /// Whether the workers poll without sleeping, so that they could still take steps when the
@@ -142,6 +147,8 @@ pub(super) struct Tally {
     /// A property whose violation was not reported, because timers had fired later than the maximum
     /// delay allows, which may have caused it.
     pub(super) discarded: Option<Property>,
+    /// The number of episodes that have ended with [`Outcome::JobInDoubt`].
+    pub(super) jobs_in_doubt: u64,
     /// The first error of invalid SQL, with the label of the worker that got it.
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
 }
@@ -189,6 +196,20 @@ impl Deployment {
             ..Deployment::default()
         }
     }
+
+    /// Returns whether it is unknown if the last job has been added, so that no later state of this
+    /// run can be judged.
+    pub(super) fn has_job_in_doubt(&self) -> bool {
+        self.submission.recovery() == Some(Recovery::StartOver)
+    }
+}
+
+/// Returns the event with this name, if `process` has emitted one in the last step.
+fn emitted<'a>(global: &'a GlobalState, process: usize, name: &str) -> Option<&'a EmittedEvent> {
+    let trie = &global.tries[global.config.actors[process].trie];
+    let entered = global.effects.entered.iter();
+    let mut events = entered.flat_map(|(_, node)| &trie.node(*node).emitted);
+    events.find(|event| &*event.name == name)
 }
 
 /// Returns the step with which `process` begins to add the next job, or `None` if it is not the
@@ -232,6 +253,9 @@ impl<'a> Episode<'a> {
         while self.global.state.path.len() - first < steps_max {
             if self.global.has_lost_worker() {
                 return Ok(Outcome::CutOff);
+            }
+            if self.deployment.has_job_in_doubt() {
+                return Ok(Outcome::JobInDoubt);
             }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
                 self.end_delay();
@@ -406,9 +430,16 @@ impl<'a> Episode<'a> {
         self.apply(choice)
     }
 
+    /// Returns whether the producer is ready for a job. After a failure, it must wait until the
+    /// fault is over, and until the server has finished the statements of the failed attempt, which
+    /// may still add the job.
     pub(super) fn can_add_job(&self) -> bool {
-        let producer = self.deployment.producer;
-        producer.is_some_and(|producer| job_step(self.global, producer).is_some())
+        let Some(producer) = self.deployment.producer else {
+            return false;
+        };
+        let must_wait = self.deployment.submission.has_failed
+            && (self.delay.is_some() || self.global.is_active(producer));
+        !must_wait && job_step(self.global, producer).is_some()
     }
 
     /// Starts to add the next job, and executes the steps of the process that adds it until that
@@ -420,7 +451,11 @@ impl<'a> Episode<'a> {
         };
         let mut next = job_step(self.global, producer);
         self.arrivals.pop_front();
-        self.tally.counts.jobs += 1;
+        self.tally.counts.jobs += u64::from(!self.deployment.submission.has_failed);
+        self.deployment.submission = Submission {
+            has_met_fault: self.delay.is_some(),
+            ..Submission::default()
+        };
         self.deployment.evidence.note_arrival();
         while let Some(choice) = next {
             self.apply(choice)?;
@@ -543,6 +578,7 @@ impl<'a> Episode<'a> {
             last_event: None,
         });
         self.waiting.note_disturbance(now);
+        self.deployment.submission.has_met_fault = true;
         let counts = &mut self.tally.counts;
         counts.places_hit.insert(fault.place.digest());
         let count: &mut FaultCount = match fault.kind {
@@ -646,19 +682,11 @@ impl<'a> Episode<'a> {
         let commits = self.global.write_count();
         let committed = self.global.db.committed_version();
         self.tally.steps += 1;
-        match self.global.apply(choice) {
-            Err(PathAbort::Violation {
-                property: Property::Failed,
-                detail,
-                ..
-            }) if process == self.deployment.producer => {
-                return Err(
-                    ExploreError::Setup(format!("a job could not be added: {detail}")).into(),
-                );
-            }
-            result => result?,
-        }
+        self.global.apply(choice)?;
         let has_written = self.global.write_count() > commits;
+        if let Some(producer) = process.filter(|own| self.deployment.producer == Some(*own)) {
+            self.track_producer(producer, has_written)?;
+        }
         self.checks.check_after_step(self.global, Some(committed))?;
         let Some(process) = process.filter(|process| self.is_worker(*process)) else {
             return Ok(());
@@ -694,6 +722,30 @@ impl<'a> Episode<'a> {
         }
         self.tally.counts.events += self.deployment.evidence.events();
         self.tally.counts.events -= earlier_events;
+        Ok(())
+    }
+
+    /// Records a step of the producer. If the producer has failed in that step, its job is scheduled
+    /// again.
+    ///
+    /// # Errors
+    /// Returns the producer's error if no fault can have caused it.
+    fn track_producer(&mut self, producer: usize, has_written: bool) -> Result<(), ExploreError> {
+        let submission = &mut self.deployment.submission;
+        submission.has_committed |= has_written;
+        let Some(failure) = emitted(self.global, producer, PRODUCER_FAILURE_EVENT) else {
+            return Ok(());
+        };
+        submission.has_failed = true;
+        if submission.recovery() == Some(Recovery::Impossible) {
+            let name = &self.global.config.actors[producer].name;
+            let reason = failure.values[0].as_str().unwrap_or_default();
+            return Err(ExploreError::Setup(format!(
+                "a job could not be added: {name}: {reason}"
+            )));
+        }
+        self.last_arrival = self.now();
+        self.arrivals.push_front(Arrival::After(RESTART_DELAY));
         Ok(())
     }
 
@@ -737,12 +789,9 @@ impl<'a> Episode<'a> {
             let first = &mut self.tally.invalid_sql;
             first.get_or_insert_with(|| (Arc::clone(label), error.clone()));
         }
-        let trie = &global.tries[global.config.actors[process].trie];
-        let entered = global.effects.entered.iter();
-        let mut emitted = entered.flat_map(|(_, node)| &trie.node(*node).emitted);
         // A program that exits when it finds nothing to do is started again for later jobs.
         let restarts = matches!(choice, Choice::Crash(_))
-            || emitted.any(|event| &*event.name == RESTART_EVENT)
+            || emitted(global, process, RESTART_EVENT).is_some()
             || (global.effects.finished && self.deployment.producer.is_some());
         let now = self.now();
         if global.was_silent_timer() {

@@ -10,6 +10,7 @@
 //!   which a fault can be injected.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
 //! * `evidence` and `inserts` decide which events and rows show that jobs are handled.
+//! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `story` describes what happened in a counterexample.
 
 mod episode;
@@ -18,6 +19,7 @@ mod inserts;
 mod places;
 mod plan;
 mod story;
+mod submission;
 mod waiting;
 
 use rowlock_engine::interrupt;
@@ -121,6 +123,8 @@ enum Halt {
     /// the maximum delay allows, in order to skip a long wait, and that may have caused the
     /// violation.
     Discarded(Property),
+    /// The episode is not counted, because it is unknown whether its last job has been added.
+    JobInDoubt,
     Inconclusive(Box<Verdict>),
     Error(Box<ExploreError>),
 }
@@ -188,6 +192,13 @@ impl<'a> SeriesRun<'a> {
                 " in order to skip a long wait; raise that limit to have them checked",
             )
         }));
+        if tally.jobs_in_doubt > 0 {
+            notes.push(Note::assumption(
+                "some random runs (episodes) were not counted, because the SQL or command that \
+                 adds a job failed during an injected fault, but had also committed changes, so \
+                 the job may or may not have been added",
+            ));
+        }
         if matches!(halt, Some(Halt::Failed(_))) {
             notes.extend(self.run.false_alarm_notes());
         } else {
@@ -205,6 +216,7 @@ impl<'a> SeriesRun<'a> {
         // An interrupt also ends the programs, which is not their fault.
         let leftover = self.programs().find_map(LiveProgram::leftover);
         let leftover = leftover.filter(|_| !interrupt::is_pending());
+        let punctual_episodes = tally.counts.episodes + tally.jobs_in_doubt;
         let mut counts = self.run.counts();
         let verdict = match halt {
             Some(Halt::Error(error)) => return Err(*error),
@@ -220,9 +232,9 @@ impl<'a> SeriesRun<'a> {
                 violation.into()
             }
             Some(Halt::Inconclusive(verdict)) => *verdict,
-            None | Some(Halt::Discarded(_)) => match invalid_sql {
+            None | Some(Halt::Discarded(_) | Halt::JobInDoubt) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
-                None if 2 * tally.counts.episodes < u64::from(series.episodes) => Verdict::stopped(
+                None if 2 * punctual_episodes < u64::from(series.episodes) => Verdict::stopped(
                     "most random runs (episodes) were not counted, because Rowlock had delayed \
                      the workers' timers by more than the maximum delay; raise `--max-delay` or \
                      `max_delay`, and allow at least one delay",
@@ -274,7 +286,8 @@ impl<'a> SeriesRun<'a> {
         let mut sampler = Sampler::new(series.seed, series.number.into());
         let has_producer = self.deployment.producer.is_some();
         for number in 1..=series.episodes {
-            if number == 1 || !has_producer || self.deployment.exceeds_bounds {
+            let is_spoiled = self.deployment.exceeds_bounds || self.deployment.has_job_in_doubt();
+            if number == 1 || !has_producer || is_spoiled {
                 self.forget();
                 self.deploy()?;
                 plans.clear();
@@ -301,8 +314,9 @@ impl<'a> SeriesRun<'a> {
             let has_ended = matches!(result, Ok(()) | Err(Halt::Failed(_)));
             self.tally.counts.episodes += u64::from(has_ended);
             match result {
-                // The next episode starts from the setup.
+                // In these two cases, the next episode starts from the setup.
                 Err(Halt::Discarded(property)) => self.tally.discarded = Some(property),
+                Err(Halt::JobInDoubt) => self.tally.jobs_in_doubt += 1,
                 result => result?,
             }
             let report = Progress {
@@ -368,6 +382,7 @@ impl<'a> SeriesRun<'a> {
             // If no limit was reached, this reason is empty, and `run` reports the program's own
             // reason instead.
             Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
+            Ok(Outcome::JobInDoubt) => Err(Halt::JobInDoubt),
             Ok(Outcome::Blocked) => stopped(
                 "the SQL or command that adds a job does not finish; check whether it waits for \
                  a lock, or never commits the job"
