@@ -34,6 +34,8 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `within SECONDS SQL`, which sends a statement with a timeout in the client, and
 ///   `retry-after SECONDS SQL`, which then sends it again on another connection, but fails if the program has
 ///   run for 30 seconds;
+/// * `spawn SQL`, which sends a statement on another connection without waiting for it, and `join`, which
+///   waits for that statement;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
 /// * `idle`, which waits until the program is told that it is idle, and `stop-when-idle`, which makes it
 ///   exit then;
@@ -50,6 +52,7 @@ async fn program() {
     let (mut client, mut notified) = connect().await;
     let mut last = String::new();
     let mut has_row = false;
+    let mut spawned = None;
     let mut remaining = statements.split("; ");
     let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let start = Instant::now();
@@ -133,6 +136,13 @@ async fn program() {
                 let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
                 messages = reply.unwrap().unwrap();
             }
+            "spawn" => {
+                let (other, _) = connect().await;
+                other.simple_query("SELECT 1").await.unwrap();
+                let sql = rest.to_owned();
+                spawned = Some(tokio::spawn(async move { other.simple_query(&sql).await }));
+            }
+            "join" => messages = spawned.take().unwrap().await.unwrap().unwrap(),
             "reconnect" => (client, notified) = connect().await,
             "prepare" => drop(client.prepare(rest).await.unwrap()),
             "idle" => await_idle_signal(),

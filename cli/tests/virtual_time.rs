@@ -81,6 +81,17 @@ fn a_pool_that_replaces_a_connection_needs_a_pause_only_if_that_loses_something(
 }
 
 #[test]
+fn one_delay_holds_a_statement_back_until_any_later_reply() {
+    let updates = String::from_iter((1..=6).map(|n| format!("UPDATE counter SET n = {n}; ")));
+    let worker = format!("spawn SELECT n FROM counter; {updates}join; report saw :last");
+    let check = |event, delays| check_alone(&shell_command(&worker), event, &[delays]);
+    assert_reports(&check("saw 4", "--delays=0"), 0, &["no delays"]);
+    for event in ["saw 4", "saw 6"] {
+        assert_reports(&check(event, "--delays=1"), 1, &[event]);
+    }
+}
+
+#[test]
 fn the_threads_of_a_rust_program_take_turns() {
     let worker = shell_command("SELECT 1; race; report order :last");
     assert_reports(&check_alone(&worker, "order *", &[]), 1, &["order 12"]);

@@ -1,5 +1,5 @@
 //! Searches external programs in *levels*: first without delays, and then with one more delay per
-//! run in each level. A *delay* is a pause of a program, or a reply that overtakes an earlier one.
+//! run in each level. A *delay* is a pause of a program, or a statement that is held back.
 //!
 //! Starting a program is far more expensive than exploring a state. The levels beyond the required
 //! one may therefore start the programs only a limited number of times.
@@ -29,7 +29,7 @@ use crate::program::{ExternalProgram, ProcessSpec};
 use crate::progress::{OnProgress, Progress};
 
 /// The number of delays per run that is always explored if the bounds do not specify one. A delay
-/// is a pause of a program, or a reply that overtakes an earlier one.
+/// is a pause of a program, or a statement that is held back while later ones overtake it.
 const REQUIRED_DELAYS: u32 = 1;
 
 /// The budget that is shared by all searches with more delays than are required: how often each
@@ -139,7 +139,7 @@ impl ActiveExploration {
 
     /// Sets the number of delays per run for the following searches, and passes on to them what is
     /// currently known about how each program uses the time. A delay is a pause of a program, or a
-    /// reply that overtakes an earlier one.
+    /// statement that is held back while later ones overtake it.
     pub(crate) fn begin_level(&mut self, count: u32) {
         self.global.set_delays(count);
         self.global.findings.has_more_delays = false;
@@ -170,7 +170,7 @@ impl ActiveExploration {
     }
 
     /// Searches with no delays, and then with one more delay per run each time. A delay is a pause
-    /// of a program, or a reply that overtakes an earlier one. For each number of delays, or
+    /// of a program, or a statement that is held back. For each number of delays, or
     /// *level*, `search` is called [once per bound on preemptions](Self::in_passes).
     ///
     /// This ends at a violation, at the user's bound on delays, when further delays cannot add any

@@ -549,6 +549,7 @@ impl GlobalState {
         }
         let mut state = self.state.connections[conn];
         state.in_flight = None;
+        state.is_held_back = false;
         if state.client == ClientState::Open && self.db.is_terminated(self.server_id(conn)) {
             state.client = ClientState::Lost;
         }
@@ -691,6 +692,7 @@ impl GlobalState {
                 Connection {
                     client,
                     in_flight: running,
+                    is_held_back: false,
                     ..state
                 },
             );

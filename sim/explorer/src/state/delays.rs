@@ -8,7 +8,9 @@
 //! one delay, and `Bounds::delays` limits their number per run (Emmi, Qadeer and Rakamarić,
 //! "Delay-bounded scheduling", POPL 2011):
 //!
-//! * Any other input, such as a reply that overtakes an older one on another connection.
+//! * Any other input, such as a reply that overtakes an older one on another connection. The
+//!   overtaken statement is then *held back*: it leaves the default order, so further inputs pass it
+//!   without another delay, and it can run after any of them.
 //! * A *pause*: time passes although a process could run, as in a long garbage collection. If the
 //!   process's own timer fires during the pause, the pause represents a *slow reply*.
 //!
@@ -28,7 +30,7 @@ use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
 use super::choices::is_work;
-use super::global::{Budget, GlobalState, Phase, ProcessState};
+use super::global::{Budget, Connection, GlobalState, Phase, ProcessState};
 use super::learned::Fact;
 use super::object::Fault;
 use super::programs::START_REQUEST;
@@ -158,13 +160,19 @@ impl GlobalState {
         })
     }
 
-    /// Returns whether performing `request` now counts as a delay. By default, an external
-    /// program's oldest request that can complete is performed first, and performing another one is
-    /// a delay. Timers, nondeterministic choices and incoming HTTP requests never count.
+    /// Returns whether performing `request` now counts as a delay.
     fn is_delay(&self, process: usize, request: u32) -> bool {
+        self.overtaken_by(process, request).is_some()
+    }
+
+    /// Returns the request that is next in the default order, if `request` overtakes it by being
+    /// performed now. By default, an external program's oldest request that can complete is performed
+    /// first. A statement that is held back has left that order, so nothing overtakes it. Timers,
+    /// nondeterministic choices and incoming HTTP requests overtake nothing.
+    fn overtaken_by(&self, process: usize, request: u32) -> Option<&Pending> {
         let node = self.node(process);
         if node.sole_request == Some(request) || !self.config.actors[process].is_external {
-            return false;
+            return None;
         }
         let is_free = |pending: &Pending| {
             let action = &pending.action;
@@ -182,9 +190,33 @@ impl GlobalState {
                 Action::Local(ClientAction::Choose(_) | ClientAction::Report(_))
             )
         };
-        let first = self.outstanding(process).min_by_key(|p| !is_past(p));
-        first.is_some_and(|first| first.id != request)
-            && node.find(request).is_some_and(|(_, p)| !is_free(p))
+        let candidates = self.outstanding(process);
+        let candidates = candidates.filter(|p| p.id == request || !self.is_held_back(process, p));
+        let first = candidates.min_by_key(|p| !is_past(p))?;
+        let overtakes = first.id != request && node.find(request).is_some_and(|(_, p)| !is_free(p));
+        overtakes.then_some(first)
+    }
+
+    /// Returns the index of the connection on which a pending request is sent, if it is a statement.
+    fn connection_of(&self, process: usize, pending: &Pending) -> Option<usize> {
+        match pending.action {
+            Action::Run(local, _) => Some(self.find_connection(process, local)),
+            _ => None,
+        }
+    }
+
+    fn is_held_back(&self, process: usize, pending: &Pending) -> bool {
+        let conn = self.connection_of(process, pending);
+        conn.is_some_and(|conn| self.state.connections[conn].is_held_back)
+    }
+
+    /// Holds back the statement of a connection until it is answered.
+    fn hold_back(&mut self, conn: usize) {
+        let held = Connection {
+            is_held_back: true,
+            ..self.state.connections[conn]
+        };
+        self.set_connection(conn, held);
     }
 
     /// Returns whether the run may use `cost` more delays. If not, records in `has_more_delays`
@@ -488,7 +520,8 @@ impl GlobalState {
     }
 
     /// Updates the pause and the remaining delays before a process performs `request`. The request
-    /// uses up a delay if it is out of the default order.
+    /// uses up a delay if it is out of the default order, and the statement that it overtakes is held
+    /// back from then on.
     ///
     /// The request also ends the process's pause, unless it is a timer that fires while a reply is
     /// outstanding and to which the program does not react. The reply then stays delayed until a
@@ -500,7 +533,10 @@ impl GlobalState {
             Some(TimerKind::LastSilent) => self.release(process),
         }
         let may_depart = request != START_REQUEST && self.state.budget.delays > 0;
-        if may_depart && self.is_delay(process, request) {
+        if may_depart && let Some(overtaken) = self.overtaken_by(process, request) {
+            if let Some(conn) = self.connection_of(process, overtaken) {
+                self.hold_back(conn);
+            }
             self.spend_budget(Some(Fault::Delay), |budget| &mut budget.delays);
         }
     }

@@ -99,6 +99,9 @@ pub(crate) struct Connection {
     /// A delayed request that will reach the server although its client has received a connection
     /// error, as its key in [`GlobalState::late_requests`].
     pub(crate) late: Option<u64>,
+    /// Whether a delay has been spent on the unanswered statement of this connection, so that the
+    /// program's other inputs can pass it. See [`super::delays`].
+    pub(crate) is_held_back: bool,
 }
 
 /// A sleep in progress.
@@ -950,13 +953,14 @@ impl Connection {
             client: ClientState::Open,
             in_flight: None,
             late: None,
+            is_held_back: false,
         }
     }
 
     #[inline]
     pub(crate) fn hash(&self, at: usize) -> u128 {
         let owner = u64::from(self.process) << 16 | u64::from(self.local);
-        let client = owner << 8 | self.client as u64;
+        let client = owner << 8 | u64::from(self.is_held_back) << 7 | self.client as u64;
         let requests = self.in_flight.map_or(0, |r| u64::from(r) + 1) ^ self.late.unwrap_or(0);
         mix(CONNECTION << 32 | at as u64, client, requests)
     }
