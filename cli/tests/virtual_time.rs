@@ -92,6 +92,15 @@ fn one_delay_holds_a_statement_back_until_any_later_reply() {
 }
 
 #[test]
+fn a_statement_after_a_timer_passes_the_slow_statement_within_the_same_delay() {
+    let worker =
+        "spawn UPDATE counter SET n = 1 WHERE n = 2; sleep 5; UPDATE counter SET n = 2; join";
+    let options = ["--at-end=SELECT FROM counter WHERE n = 1", "--delays=1"];
+    let found = check_alone(&shell_command(worker), "nothing", &options);
+    assert_reports(&found, 1, &["violated: at end"]);
+}
+
+#[test]
 fn the_threads_of_a_rust_program_take_turns() {
     let worker = shell_command("SELECT 1; race; report order :last");
     assert_reports(&check_alone(&worker, "order *", &[]), 1, &["order 12"]);

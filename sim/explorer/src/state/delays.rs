@@ -12,7 +12,8 @@
 //!   overtaken statement is then *held back*: it leaves the default order, so further inputs pass it
 //!   without another delay, and it can run after any of them.
 //! * A *pause*: time passes although a process could run, as in a long garbage collection. If the
-//!   process's own timer fires during the pause, the pause represents a *slow reply*.
+//!   process's own timer fires during the pause, the pause represents a *slow reply*, and the
+//!   slow statement is held back from then on.
 //!
 //! A pause is explored only if it can affect something, and ends at the time at which it does: at a
 //! deadline (such as the end of a lease) or a timeout in the database, at a timer of a program, or
@@ -217,6 +218,18 @@ impl GlobalState {
             ..self.state.connections[conn]
         };
         self.set_connection(conn, held);
+    }
+
+    /// Ends the pause of a program that reacts to a timer during a slow reply. That pause has used a
+    /// delay already, so the slow statement is held back without another. A retry on a second
+    /// connection, for example, can then run before it.
+    fn time_out(&mut self, process: usize) {
+        self.set_pause(process, Pause::default());
+        let connection = |pending| self.connection_of(process, pending);
+        let slow = self.outstanding(process).find_map(connection);
+        if let Some(conn) = slow {
+            self.hold_back(conn);
+        }
     }
 
     /// Returns whether the run may use `cost` more delays. If not, records in `has_more_delays`
@@ -528,7 +541,8 @@ impl GlobalState {
     /// later timer, or may arrive now if this is the [last](TimerKind::LastSilent) such timer.
     pub(super) fn begin_step(&mut self, process: usize, request: u32) {
         match self.timeout_of(process, request).map(|wake| wake.kind) {
-            None | Some(TimerKind::Visible) => self.set_pause(process, Pause::default()),
+            None => self.set_pause(process, Pause::default()),
+            Some(TimerKind::Visible) => self.time_out(process),
             Some(TimerKind::Silent) => {}
             Some(TimerKind::LastSilent) => self.release(process),
         }
