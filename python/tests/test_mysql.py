@@ -1,16 +1,19 @@
 """Checks PyMySQL programs through the fixture."""
 
 import os
+import platform
+import time
 from functools import partial
 
 import pymysql
+import pytest
 
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0), (2, 0)"
 RUNS_ONCE = ("a job runs once", "SELECT id FROM job WHERE runs > 1")
 
 
-def claim(*, lock):
-    connection = pymysql.connect(
+def connect():
+    return pymysql.connect(
         host=os.environ["MYSQL_HOST"],
         port=int(os.environ["MYSQL_PORT"]),
         user=os.environ["MYSQL_USER"],
@@ -18,7 +21,10 @@ def claim(*, lock):
         database=os.environ["MYSQL_DATABASE"],
         ssl_disabled=True,
     )
-    with connection, connection.cursor() as cursor:
+
+
+def claim(*, lock):
+    with connect() as connection, connection.cursor() as cursor:
         cursor.execute(f"SELECT id FROM job WHERE runs = 0 LIMIT 1 {lock}")
         if job := cursor.fetchone():
             cursor.execute("UPDATE job SET runs = runs + 1 WHERE id = %s", job)
@@ -34,3 +40,35 @@ def test_its_fix_holds(rowlock):
     locking = partial(claim, lock="FOR UPDATE SKIP LOCKED")
     rowlock.on("sim:mariadb").setup(SCHEMA).process(locking, count=2)
     rowlock.never(*RUNS_ONCE).assert_holds()
+
+
+def run_both(*, idle_timeout=None):
+    """Runs two jobs in one transaction, whose first half is lost if the ping reconnects."""
+    with connect() as connection, connection.cursor() as cursor:
+        cursor.execute("UPDATE job SET runs = 1 WHERE id = 1")
+        if idle_timeout:
+            cursor.execute("SET wait_timeout = %s", [idle_timeout])
+            time.sleep(idle_timeout + 1)
+        connection.ping(reconnect=True)
+        cursor.execute("UPDATE job SET runs = 1 WHERE id = 2")
+        connection.commit()
+
+
+BOTH = ("both or neither", "SELECT 1 FROM job HAVING sum(runs) = 1")
+
+
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["kills", "drops"])
+def test_a_fault_reaches_a_ping(rowlock, fault):
+    rowlock.on("sim:mariadb").setup(SCHEMA).process(run_both).allow_no_contention().never(*BOTH)
+    getattr(rowlock, fault)(1).confirm()
+    assert rowlock.assert_violated(BOTH[0]).confirmation == "confirmed"
+
+
+@pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
+)
+def test_a_ping_fails_after_an_idle_timeout(rowlock):
+    rowlock.on("sim:mysql").setup(SCHEMA).process(partial(run_both, idle_timeout=5))
+    rowlock.allow_no_contention().never(*BOTH).assert_violated(BOTH[0])

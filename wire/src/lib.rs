@@ -12,5 +12,7 @@ pub mod replay;
 pub mod serve;
 
 pub use self::postgres::Connection;
-pub use self::protocol::{ClientConnection, DatabaseStatement, Demand, Greeting, protocol_of};
+pub use self::protocol::{
+    ClientConnection, DatabaseStatement, Demand, Greeting, Pings, protocol_of,
+};
 pub use self::serve::{ServeError, Served, serve_command};

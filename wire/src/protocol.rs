@@ -1,6 +1,7 @@
 //! The interface that the connections of both wire protocols have.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, Notification, Protocol};
 use rowlock_model::{DbError, Dialect};
@@ -19,6 +20,43 @@ pub struct Greeting {
     pub secret: i32,
     /// Whether the client connects to a transaction pooler, which answers some messages itself.
     pub is_pooled: bool,
+    /// Whether the connection asks the server before it answers a ping.
+    pub pings: Pings,
+}
+
+/// How the connections of one client treat its *pings*. A ping is any message whose reply does not
+/// depend on the database, such as `COM_PING`, `COM_STMT_RESET`, an empty query or a lone `Sync`.
+///
+/// A ping can fail only if the session has ended. Every request adds orders to a search, so by
+/// default a connection assumes that its session is alive, and answers a ping by itself.
+#[derive(Clone, Debug, Default)]
+pub struct Pings {
+    are_requests: bool,
+    /// Whether any connection has answered a ping by itself. All clones share this flag.
+    has_assumed_session: Arc<AtomicBool>,
+}
+
+impl Pings {
+    /// If `are_requests` is true, a connection sends the server an empty statement for each ping.
+    /// The client gets its reply only if that statement succeeds.
+    pub fn new(are_requests: bool) -> Pings {
+        Pings {
+            are_requests,
+            ..Pings::default()
+        }
+    }
+
+    /// Records that the client has sent a ping, and returns whether the server must be asked.
+    pub(crate) fn record(&self) -> bool {
+        self.has_assumed_session
+            .store(!self.are_requests, Ordering::Relaxed);
+        self.are_requests
+    }
+
+    /// Returns whether a connection has answered a ping without asking the server.
+    pub(crate) fn has_assumed_session(&self) -> bool {
+        self.has_assumed_session.load(Ordering::Relaxed)
+    }
 }
 
 /// Something that a [`ClientConnection`] needs from its caller.
@@ -137,6 +175,7 @@ impl Greeting {
             pid,
             secret,
             is_pooled: false,
+            pings: Pings::default(),
         }
     }
 
@@ -154,9 +193,10 @@ impl Greeting {
     /// Returns the greeting, with a fixed process ID and key, for a program under test. Such a
     /// program connects through the transaction pooler if the server has one, whereas a setup
     /// command always connects directly.
-    pub(crate) fn for_checked_program(server: &dyn Protocol) -> Greeting {
+    pub(crate) fn for_checked_program(server: &dyn Protocol, pings: Pings) -> Greeting {
         Greeting {
             is_pooled: server.has_pooler(),
+            pings,
             ..Greeting::anonymous(server)
         }
     }

@@ -14,7 +14,7 @@ use rowlock_embedded::{PostgresVersion, ServerVersion, SessionId};
 use rowlock_engine::database::{BoxedEngine, Progress, ServerEvent};
 use rowlock_engine::interrupt;
 use rowlock_engine::protocol::{ClientReply, Protocol};
-use rowlock_wire::{Connection, Demand, Greeting};
+use rowlock_wire::{Connection, Demand, Greeting, Pings};
 
 use super::sql::{POSTGRES_SCHEMA, create_sample, next_event};
 use super::{limit_work, simulator};
@@ -76,6 +76,7 @@ impl Client {
             settings: server.startup_settings(),
             pid: server.backend_pid(session),
             is_pooled: false,
+            pings: Pings::default(),
             secret: 0,
         });
         Client {

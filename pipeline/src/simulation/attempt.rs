@@ -184,6 +184,10 @@ impl Searches<'_> {
     /// is not needed.
     fn take(&mut self, next: &Next, on_progress: &mut OnProgress<'_>) -> Option<Attempt> {
         let is_needed = match next {
+            Next::SendPings => {
+                self.seeds.as_mut()?.send_pings();
+                true
+            }
             Next::Episodes(leftover) => {
                 // Dropping the seeds ends the program runs that the search has left waiting.
                 let runs = self.seeds.take()?.runs();
@@ -243,6 +247,7 @@ impl Searches<'_> {
             has_properties: !self.case.properties.is_empty(),
             has_server: processes.any(|process| !process.http_requests().is_empty()),
             wrongly_shared: seeds.wrongly_shared(),
+            may_have_wrong_ping: seeds.may_have_wrong_ping(),
             must_stop: self.options.programs.must_stop() || interrupt::is_pending(),
         })
     }

@@ -383,6 +383,7 @@ fn command_producer(
         count: 1,
         program: program_for(1),
         may_fail: false,
+        may_lose_sessions: false,
         limits: options.programs.clone(),
         supervision: setup_supervision(case),
     };

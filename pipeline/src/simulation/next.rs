@@ -14,6 +14,8 @@ use rowlock_model::verdict::{Exploration, Verdict};
 /// so its searches end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
+    /// Search again, and send each ping of a program to the server, where it can fail.
+    SendPings,
     /// Give up the exhaustive search, which has this leftover, and run random episodes instead.
     Episodes(Leftover),
     /// Search again, and record each instance of the program with this name separately, with its
@@ -37,6 +39,8 @@ pub(super) struct ProgramFacts {
     /// The name of a program whose instances have shared a recorded step, although that step has
     /// turned out to depend on the random seed.
     pub(super) wrongly_shared: Option<String>,
+    /// Whether a ping may have succeeded although its session had ended.
+    pub(super) may_have_wrong_ping: bool,
     /// Whether the time limit has been reached, or the user has asked to stop.
     pub(super) must_stop: bool,
 }
@@ -52,6 +56,7 @@ impl Next {
     ) -> Option<Next> {
         let mut candidates = Vec::new();
         if let Some(programs) = programs {
+            candidates.extend(programs.may_have_wrong_ping.then_some(Next::SendPings));
             let leftover = leftover_for_episodes(found, programs);
             candidates.extend(leftover.cloned().map(Next::Episodes));
             candidates.extend(other_seeds(found, programs));
@@ -226,6 +231,18 @@ mod tests {
             let found = result(verdict);
             let taken = decisions(&found, Some(&programs));
             assert_eq!(taken, both[..count], "{}", found.verdict);
+        }
+    }
+
+    #[test]
+    fn no_verdict_is_final_if_a_ping_may_have_hidden_a_lost_session() {
+        let programs = ProgramFacts {
+            may_have_wrong_ping: true,
+            ..ProgramFacts::default()
+        };
+        for verdict in [Verdict::Holds, violation_of(Guarantee::NoDeadlock)] {
+            let next = Next::after(&result(verdict), Some(&programs), &[]);
+            assert_eq!(next, Some(Next::SendPings));
         }
     }
 

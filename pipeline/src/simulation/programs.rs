@@ -199,6 +199,7 @@ pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
                     .serving(&external.requests)
                     .using(&external.services),
                 may_fail: external.may_fail,
+                may_lose_sessions: case.bounds.kills > 0 || case.bounds.drops > 0,
                 limits: ProgramLimits {
                     max_delay: Duration::from_millis(case.bounds.max_delay_ms),
                     ..options.programs.clone()

@@ -184,10 +184,13 @@ fn words(sql: &str) -> Option<Vec<String>> {
 }
 
 impl Request {
-    /// Returns whether the request is an empty query, which drivers send to test a connection.
+    /// Returns whether the request neither parses nor executes a statement, like `COM_PING`, an empty
+    /// query or a lone `Sync`. Drivers send such requests to test a connection.
     pub(crate) fn is_ping(&self) -> bool {
-        let words = self.statement.as_ref().and_then(|s| words(&s.sql));
-        words.is_some_and(|words| words.is_empty())
+        match &self.statement {
+            Some(statement) => words(&statement.sql).is_some_and(|words| words.is_empty()),
+            None => self.analyzes.is_none(),
+        }
     }
 
     /// Returns whether the request executes a statement that other sessions can neither observe nor
@@ -210,6 +213,7 @@ impl Request {
             (Some(statement), _) => statement.clone(),
             _ if self.continues => Statement::protocol(ProtocolStep::Fetch, None),
             (None, Some(sql)) => Statement::protocol(ProtocolStep::Parse, Some(sql)),
+            (None, None) if self.end == RequestEnd::Query => Statement::batch("/* Ping */"),
             (None, None) => Statement::protocol(ProtocolStep::Sync, None),
         }
     }
@@ -217,14 +221,26 @@ impl Request {
 
 /// The kinds of request that the proxy forwards to the server at once, instead of holding them
 /// until the scheduler releases them.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Unscheduled {
+    /// The [pings](Request::is_ping). They must be held if a fault can make them fail.
+    pub(crate) pings: bool,
     /// Statements such as `BEGIN` and `SET`, which involve only their own session.
     pub(crate) local_statements: bool,
     /// Requests that only parse (prepare) a statement. On PostgreSQL, these are still held if the
     /// session may use `REPEATABLE READ` or `SERIALIZABLE`, where parsing can take the
     /// transaction's snapshot.
     pub(crate) parses: bool,
+}
+
+impl Default for Unscheduled {
+    fn default() -> Unscheduled {
+        Unscheduled {
+            pings: true,
+            local_statements: false,
+            parses: false,
+        }
+    }
 }
 
 impl Connection {
@@ -334,7 +350,8 @@ impl Connection {
     }
 
     /// Returns whether the held request can be forwarded to the server at once, without waiting for
-    /// the scheduler. An empty query is an example. `unscheduled` allows further kinds of request.
+    /// the scheduler. The data of a `COPY` is an example. `unscheduled` allows further kinds of
+    /// request.
     pub(crate) fn holds_unscheduled(&self, unscheduled: Unscheduled) -> bool {
         let Some(request) = &self.held else {
             return false;
@@ -350,10 +367,13 @@ impl Connection {
             true
         } else if commits || request.continues {
             false
+        } else if request.is_ping() {
+            let has_reply = ends_transaction || !request.replies.is_empty();
+            unscheduled.pings || !has_reply
         } else if request.statement.is_some() {
-            request.is_ping() || (unscheduled.local_statements && request.has_local_statement())
+            unscheduled.local_statements && request.has_local_statement()
         } else {
-            request.analyzes.is_none() || (unscheduled.parses && !self.settings.may_keep_snapshot)
+            unscheduled.parses && !self.settings.may_keep_snapshot
         }
     }
 

@@ -279,7 +279,11 @@ impl Session {
         unscheduled: Unscheduled,
     ) -> bool {
         let Some(Statement { sql, .. }) = &request.statement else {
-            return request.analyzes.is_none() || unscheduled.parses;
+            return match request.analyzes {
+                Some(_) => unscheduled.parses,
+                // A client does not notice if a command without a reply fails.
+                None => unscheduled.pings || request.end == RequestEnd::Flush,
+            };
         };
         if !unscheduled.local_statements || sql_text::statements(sql, Dialect::MySql).len() != 1 {
             return false;

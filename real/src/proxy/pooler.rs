@@ -58,10 +58,7 @@ impl Execution<'_> {
         else {
             return Ok(true);
         };
-        let is_ping = connection.running.as_ref().is_some_and(|running| {
-            let request = &running.request;
-            request.is_ping() || (request.statement.is_none() && request.analyzes.is_none())
-        });
+        let is_ping = connection.running.iter().any(|r| r.request.is_ping());
         let spare = pooler.backends().count() as u8 - 1;
         let mut slots = preferred
             .into_iter()

@@ -345,7 +345,8 @@ fn with_runner<T>(
     let mut policy = Policy {
         purpose: Purpose::Search,
         unscheduled: Unscheduled {
-            // A connection can be lost during any statement.
+            // A connection can be lost during any statement or ping.
+            pings: case.bounds.drops == 0,
             local_statements: case.bounds.drops == 0,
             parses: true,
         },

@@ -166,6 +166,10 @@ pub trait ExternalProgram {
     /// has sent. That is so for a worker that was told to stop when it became idle.
     fn note_server(&self, server: &dyn Engine);
 
+    /// Tells the program's recording that, in some run, the server has ended one of its sessions
+    /// while it was running, for example because of an idle timeout.
+    fn note_lost_session(&self);
+
     /// Limits the total number of times that the program may be started, as counted by
     /// [`runs`](Self::runs), and returns the previous limit. A path of the search that would need
     /// another start is abandoned. That is not remembered, so a search with a higher limit can

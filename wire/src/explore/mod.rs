@@ -76,7 +76,7 @@ pub use self::playback::{Notice, Transcript};
 use self::recording::{Recording, Step};
 pub use self::run::START_WORK;
 pub use self::seeds::Seeds;
-use crate::{Greeting, protocol_of};
+use crate::{Greeting, Pings, protocol_of};
 
 /// The real time for which a program must be idle to count as sleeping. Language runtimes make
 /// shorter pauses of their own, which must not count.
@@ -289,6 +289,9 @@ pub struct Client {
     /// Whether an unsuccessful exit is an ordinary end of the process. Otherwise it violates the
     /// property `failed`, unless the program has lost a connection.
     pub may_fail: bool,
+    /// Whether the search injects faults that end the program's sessions or break its connections.
+    /// Each of the program's [pings](Pings) is then a request, so that it can fail.
+    pub may_lose_sessions: bool,
     /// The limits at which Rowlock stops running the program.
     pub limits: ProgramLimits,
     /// How to supervise the program, where that is possible.
@@ -299,7 +302,8 @@ impl Client {
     /// Returns a process that behaves like the program does on `server`, whose clock must have been
     /// started at a [`StartTime`]. The program is first run when the exploration starts.
     pub fn into_process(self, server: &dyn Protocol, seeds: &mut Seeds) -> ProcessSpec {
-        let greeting = Greeting::for_checked_program(server);
+        let pings = Pings::new(self.may_lose_sessions || seeds.sends_pings);
+        let greeting = Greeting::for_checked_program(server, pings);
         let program = self.program.speaking(protocol_of(greeting.dialect));
         let program = program.with_idle_signal();
         let mut recording =
@@ -351,6 +355,10 @@ impl ExternalProgram for SharedRecording {
     fn note_server(&self, server: &dyn Engine) {
         let mut recording = self.recording.borrow_mut();
         recording.server = recording.stops_when_idle().then(|| server.clone_boxed());
+    }
+
+    fn note_lost_session(&self) {
+        self.recording.borrow_mut().has_lost_session = true;
     }
 
     fn limit_runs(&self, limit: u64) -> u64 {

@@ -256,6 +256,8 @@ pub(super) struct Recording {
     /// Whether some run was not continued because the program failed or canceled its statement
     /// after a slow reply.
     pub(super) has_timed_out: bool,
+    /// Whether the server has ended a session of the running program in some run.
+    pub(super) has_lost_session: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
     pub(super) cutoff: Option<Leftover>,
     /// The reason why the program's command cannot be executed, if that is the cause of `cutoff`.
@@ -278,6 +280,11 @@ pub(super) struct Recording {
 }
 
 impl Recording {
+    /// Returns whether a ping of the program may have succeeded although its session had ended.
+    pub(super) fn may_have_wrong_ping(&self) -> bool {
+        self.has_lost_session && self.greeting.pings.has_assumed_session()
+    }
+
     pub(super) fn new(
         name: &str,
         program: Program,
@@ -303,6 +310,7 @@ impl Recording {
             runs_max: u64::MAX,
             refusals: 0,
             has_timed_out: false,
+            has_lost_session: false,
             cutoff: None,
             command_error: None,
             denials: Denials::default(),
@@ -855,6 +863,7 @@ fn describe(behavior: &Behavior) -> String {
 
 pub(super) fn describe_request(request: &ClientRequest) -> String {
     match request {
+        ClientRequest::Query(sql) if sql.is_empty() => "Ping".to_owned(),
         ClientRequest::Query(sql) => sql.to_string(),
         ClientRequest::Extended(statement, args) => match statement.action {
             ExtendedAction::Sync => "Sync".to_owned(),

@@ -65,6 +65,8 @@ pub struct Seeds {
     may_repeat: bool,
     has_compared: bool,
     is_comparison_unfinished: bool,
+    /// Whether the pings of all programs are requests. See [`send_pings`](Self::send_pings).
+    pub(super) sends_pings: bool,
     /// The recorded behavior of each program in the latest search, keyed by the program's index
     /// among the process definitions (`Client::position`).
     programs: BTreeMap<usize, Rc<SharedRecording>>,
@@ -184,6 +186,18 @@ impl Seeds {
         let mut programs = self.programs.values();
         let program = programs.find(|p| p.recording.borrow().is_sharing_refuted.get())?;
         Some(program.name.clone())
+    }
+
+    /// Returns whether the latest search may have let a [ping](crate::Pings) succeed on a session that
+    /// had ended. That can happen without an injected fault, for example after an idle timeout.
+    pub fn may_have_wrong_ping(&self) -> bool {
+        let mut programs = self.programs.values();
+        programs.any(|p| p.recording.borrow().may_have_wrong_ping())
+    }
+
+    /// Makes the pings of the programs requests in the following searches, so that they can fail.
+    pub fn send_pings(&mut self) {
+        self.sends_pings = true;
     }
 
     /// Makes the next search record each instance of a program separately, with its own random

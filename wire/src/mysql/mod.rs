@@ -2,8 +2,9 @@
 //! ("Client/Server Protocol" in MySQL's source documentation).
 //!
 //! Each request to the simulated server is a step that the explorer must schedule. To keep searches
-//! small, the connection handles the handshake, pings and the bookkeeping of prepared statements
-//! without a request. The options of the handshake are applied before the first request.
+//! small, the connection handles the handshake and the bookkeeping of prepared statements without a
+//! request. It answers [pings](Pings) without one too, unless its session may be lost. The options
+//! of the handshake are applied before the first request.
 
 mod results;
 mod text;
@@ -23,7 +24,7 @@ use rowlock_mysql_packets::{
 };
 
 use self::results::{Format, ResultWriter, status_flags};
-use crate::{ClientConnection, Demand, Greeting};
+use crate::{ClientConnection, Demand, Greeting, Pings};
 
 /// The default of `max_prepared_stmt_count`.
 const MAX_STATEMENTS: usize = 16_382;
@@ -36,6 +37,8 @@ enum Purpose {
     Connect(Box<(ClientRequest, Purpose)>),
     Results(Format),
     Prepare,
+    /// The request tests whether the session is alive. If so, the client gets these packets.
+    Ping(Vec<u8>),
 }
 
 #[derive(Debug)]
@@ -59,6 +62,9 @@ pub(crate) struct MySqlConnection {
     must_select_database: bool,
     inbox: Inbox,
     outbox: Outbox,
+    /// The packets for the client that precede those in `outbox`.
+    output: Vec<u8>,
+    pings: Pings,
     demands: VecDeque<Demand>,
     /// The connection parameters from the client's handshake response, or `None` until that
     /// arrives.
@@ -86,6 +92,8 @@ impl MySqlConnection {
             must_select_database: false,
             inbox: Inbox::default(),
             outbox,
+            output: Vec::new(),
+            pings: greeting.pings.clone(),
             demands: VecDeque::new(),
             login: None,
             is_initialized: false,
@@ -119,6 +127,7 @@ impl MySqlConnection {
             self.login = Some(login);
             return Ok(true);
         }
+        self.output.extend(self.outbox.take());
         let command = Command::parse(&packet.body);
         if let Err(error) = command.clone().and_then(|command| self.dispatch(command)) {
             let sql = match command {
@@ -131,6 +140,15 @@ impl MySqlConnection {
                 _ => "".into(),
             };
             self.raise(error, sql);
+        }
+        let reply = self.outbox.take();
+        let is_ping = !reply.is_empty() && self.demands.is_empty();
+        if is_ping && self.pings.record() {
+            // If the session has ended, its error gets the sequence number of the withheld reply.
+            self.outbox.reply_to(&packet);
+            self.submit(ClientRequest::Query("".into()), Purpose::Ping(reply));
+        } else {
+            self.output.extend(reply);
         }
         Ok(true)
     }
@@ -373,6 +391,7 @@ impl ClientConnection for MySqlConnection {
         let outcome = match (purpose, error, &reply.response) {
             (Purpose::Connect(_), Some(error), _) => return self.terminate(error),
             (Purpose::Connect(next), None, _) => return self.submit(next.0, next.1),
+            (Purpose::Ping(reply), None, _) => return self.output.extend(reply),
             (Purpose::Prepare, None, _) => self.answer_prepare(&sql, reply),
             (Purpose::Results(format), _, Response::Exec(Ok(result))) => {
                 self.writer().statement(result, &reply.report.mysql, format)
@@ -407,7 +426,8 @@ impl ClientConnection for MySqlConnection {
     }
 
     fn take_output(&mut self) -> Vec<u8> {
-        self.outbox.take()
+        self.output.extend(self.outbox.take());
+        std::mem::take(&mut self.output)
     }
 }
 

@@ -21,6 +21,7 @@ mod startup;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{
     ClientReply, ClientRequest, ColumnDescription, Description, ExtendedAction, ExtendedStatement,
@@ -65,6 +66,21 @@ enum Purpose {
     CopyOut(Arc<CopyOptions>),
     Sync,
     Abort,
+    /// Tests whether the session is alive. If so, the client gets these messages.
+    Ping(BytesMut),
+}
+
+/// How far the current group of messages has been processed. A group ends with a message after
+/// which the client may wait for a response, such as `Sync`, `Flush` or `Query`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Group {
+    /// The next message begins a group.
+    Ended,
+    /// No message of the group has needed the server so far. The responses to its messages begin at
+    /// this byte of the output.
+    Local(usize),
+    /// A request has been sent to the server for the group.
+    Submitted,
 }
 
 /// The state of one connection in PostgreSQL's protocol. It performs no I/O and reads no clock.
@@ -92,6 +108,7 @@ pub struct Connection {
     needs_sync: bool,
     /// Whether messages are discarded until the next `Sync`, because of an error.
     is_skipping: bool,
+    group: Group,
 }
 
 impl Connection {
@@ -113,6 +130,7 @@ impl Connection {
             in_block: false,
             needs_sync: false,
             is_skipping: false,
+            group: Group::Ended,
         }
     }
 
@@ -205,6 +223,9 @@ impl Connection {
 
     /// Returns and clears the bytes to send to the client.
     pub fn take_output(&mut self) -> Vec<u8> {
+        if let Group::Local(start) = &mut self.group {
+            *start = 0;
+        }
         std::mem::take(&mut self.outbox.bytes).into()
     }
 
@@ -236,6 +257,9 @@ impl Connection {
         let Some(message) = self.inbox.pop() else {
             return false;
         };
+        if self.group == Group::Ended {
+            self.group = Group::Local(self.outbox.bytes.len());
+        }
         if let Some(error) = self.pooler_refusal(&message) {
             self.terminate(&error);
         } else if let Err(error) = self.dispatch_message(message) {
@@ -252,6 +276,7 @@ impl Connection {
                 self.is_skipping = false;
                 self.start_script(VecDeque::new());
             }
+            Frontend::Flush => self.end_group(),
             _ if self.is_skipping => {}
             Frontend::Query(sql) => self.query(sql.into()),
             Frontend::Parse(message) => self.parse(message)?,
@@ -264,9 +289,28 @@ impl Connection {
             Frontend::Rejected(error) => return Err(error),
             // A client may still be sending the data of a `COPY` that has failed.
             Frontend::CopyData(_) | Frontend::CopyDone | Frontend::CopyFail(_) => {}
-            Frontend::Flush => {}
         }
         Ok(())
+    }
+
+    /// Ends the current group of messages. If the connection has answered all of them by itself,
+    /// the group is a [ping](crate::Pings), and its responses may have to wait for the server.
+    fn end_group(&mut self) {
+        if let Group::Local(start) = self.group
+            && start < self.outbox.bytes.len()
+            && self.greeting.pings.record()
+        {
+            let responses = self.outbox.bytes.split_off(start);
+            // After a `Flush`, an implicit transaction must stay open.
+            let syncs = !self.needs_sync;
+            let request = if syncs {
+                ClientRequest::Query("".into())
+            } else {
+                untyped_request(ExtendedAction::Execute, "".into(), [], syncs)
+            };
+            self.submit(request, Purpose::Ping(responses));
+        }
+        self.group = Group::Ended;
     }
 
     fn dispatch_answer(&mut self, purpose: Purpose, answer: &Answer<'_>) {
@@ -283,8 +327,10 @@ impl Connection {
                 if self.greeting.is_pooled {
                     self.startup.forget_values();
                 }
-                return self.submit(next.0, next.1);
+                return self.demand(next.0, next.1);
             }
+            (Purpose::Ping(responses), None) => return self.outbox.bytes.unsplit(responses),
+            (Purpose::Ping(_), Some(error)) => return self.terminate(error),
             (Purpose::Query, _) => self.answer_query(answer),
             (Purpose::Execute(execution), _) => self.answer_execute(*execution, answer),
             (Purpose::Sync, _) | (_, Some(_)) => Ok(()),
@@ -338,6 +384,7 @@ impl Connection {
     }
 
     fn submit(&mut self, request: ClientRequest, purpose: Purpose) {
+        self.group = Group::Submitted;
         // Pending startup settings are applied with a simple query. That must wait while it would
         // commit an implicit transaction, or fail in an aborted one.
         let can_set = !self.needs_sync && self.status != TransactionStatus::Failed;
@@ -348,6 +395,11 @@ impl Connection {
             ),
             None => (request, purpose),
         };
+        self.demand(request, purpose);
+    }
+
+    /// Passes a request to the caller, without applying pending startup settings first.
+    fn demand(&mut self, request: ClientRequest, purpose: Purpose) {
         self.demands.push_back(Demand::Request(request.clone()));
         self.outstanding = Some((request, purpose));
     }

@@ -58,6 +58,7 @@ impl Connection {
                     }
                 }
                 self.outbox.ready(self.status);
+                self.end_group();
             }
         }
     }

@@ -4,9 +4,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
-use rowlock_engine::database::Progress;
+use rowlock_engine::database::{Engine, Progress};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_wire::{Connection, Demand, Greeting};
+use rowlock_model::schedule::SessionId;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_wire::{ClientConnection, Connection, Demand, Greeting, Pings};
 
 use crate::support::*;
 
@@ -30,7 +33,19 @@ fn drive_with<'a>(
         pid: protocol.backend_pid(session),
         is_pooled,
         secret: 0,
+        pings: Pings::default(),
     });
+    exchange(&mut *engine, session, &mut connection, chunks)
+}
+
+/// Feeds the chunks to a connection whose requests run in `session`, and returns its demands and its
+/// output.
+fn exchange<'a>(
+    engine: &mut dyn Engine,
+    session: SessionId,
+    connection: &mut dyn ClientConnection,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
+) -> (Vec<Demand>, Vec<u8>) {
     let mut demands = Vec::new();
     for chunk in chunks {
         connection.receive(chunk);
@@ -90,6 +105,74 @@ fn handshakes_and_pings_need_no_request() {
             "END"
         ]
     );
+}
+
+/// Checks a `ping` that follows the messages in `before`, on a connection whose pings are requests.
+/// It must get the usual reply on a live session, and nothing of that reply on a terminated one.
+#[track_caller]
+fn assert_can_fail(new_engine: fn() -> Box<dyn Engine>, before: &[u8], ping: &[u8]) {
+    let send = |are_requests, is_terminated| {
+        let mut engine = new_engine();
+        let session = engine.connect(None);
+        let protocol = engine.protocol().unwrap();
+        protocol.attach(session);
+        let greeting = Greeting {
+            pings: Pings::new(are_requests),
+            ..Greeting::new(protocol, 1, 0)
+        };
+        let mut connection = greeting.accept();
+        exchange(&mut *engine, session, &mut *connection, [before]);
+        if is_terminated {
+            engine.terminate(session);
+        }
+        exchange(&mut *engine, session, &mut *connection, [ping])
+    };
+    let (demands, usual) = send(false, false);
+    assert_eq!(demands, []);
+    assert_eq!(send(true, false).1, usual);
+    let (demands, output) = send(true, true);
+    assert_eq!(demands.last(), Some(&Demand::Close));
+    assert!(!output.starts_with(&usual[..5]), "{output:?}");
+}
+
+#[test]
+fn every_message_to_postgres_fails_on_a_terminated_session() {
+    let prepare = [parse("s", "SELECT 1", &[]), sync()].concat();
+    let open_portal = [bind_as("p", "s", &[], [0, 0]), execute("p", 1), flush()];
+    let failed = [query("BEGIN"), query("SELECT 1 / 0")].concat();
+    for (before, ping) in [
+        (vec![], vec![query("-- ping")]),
+        (vec![], vec![sync()]),
+        (failed, vec![sync()]),
+        (vec![], vec![statement("", &[]), sync()]),
+        (vec![], vec![close("Ss"), sync()]),
+        (vec![], vec![describe("Ss"), flush()]),
+        (vec![], vec![query("DEALLOCATE s")]),
+        (open_portal.concat(), vec![execute("p", 1), flush()]),
+    ] {
+        let before = [startup(0, &[]), prepare.clone(), before].concat();
+        assert_can_fail(engine, &before, &ping.concat());
+    }
+}
+
+#[test]
+fn every_command_of_mysql_fails_on_a_terminated_session() {
+    let packet = |sequence, body: &[u8]| [&[body.len() as u8, 0, 0, sequence], body].concat();
+    let login = [
+        &b"\x09\x82\x02\0\0\0\0\x01\xff"[..],
+        &[0; 23],
+        b"ann\0\0shop\0",
+    ]
+    .concat();
+    let before = [packet(1, &login), packet(0, b"\x16SELECT 1")].concat();
+    // `COM_PING`, `COM_STMT_RESET`, `COM_SET_OPTION` and an empty `COM_QUERY`.
+    for ping in [&b"\x0e"[..], b"\x1a\x01\0\0\0", b"\x1b\0\0", b"\x03;"] {
+        assert_can_fail(
+            || Box::new(MySql::new(Flavor::MYSQL)),
+            &before,
+            &packet(0, ping),
+        );
+    }
 }
 
 /// The expected messages are those of PgBouncer 1.24.

@@ -30,6 +30,7 @@ fn search(programs: &[Program], bounds: Bounds) -> Exploration {
             count: 1,
             program: program.clone(),
             may_fail: false,
+            may_lose_sessions: false,
             limits: ProgramLimits::default(),
             supervision: Supervision::default(),
         };

@@ -36,6 +36,9 @@ impl GlobalState {
     /// to the state in which it next waits or ends.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
         let is_error = error_class(&event).is_some();
+        if self.config.has_programs {
+            self.report_lost_sessions(process);
+        }
         let GlobalState {
             db,
             tries,
@@ -64,6 +67,23 @@ impl GlobalState {
             self.give_up();
         }
         Ok(())
+    }
+
+    /// Tells the recording of an external program if the server has ended one of the sessions that
+    /// the program has not closed. The replies need not show that, because the recording answers
+    /// some messages by itself.
+    fn report_lost_sessions(&self, process: usize) {
+        let is_lost = |at: usize| {
+            let conn = &self.state.connections[at];
+            usize::from(conn.process) == process
+                && matches!(conn.client, ClientState::Open | ClientState::Lost)
+                && self.db.is_terminated(self.server_id(at))
+        };
+        if let Some(program) = &self.tries[self.config.actors[process].trie].external
+            && self.connection_range(process).any(is_lost)
+        {
+            program.note_lost_session();
+        }
     }
 
     /// Returns whether a server timeout can explain why the process at `node` has failed or

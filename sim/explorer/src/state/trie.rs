@@ -17,6 +17,7 @@
 
 use std::fmt::Write as _;
 use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Engine, Request};
@@ -28,7 +29,7 @@ use rustc_hash::FxHashMap;
 
 use super::hash::Digests;
 use crate::error::ExploreError;
-use crate::program::ProcessSpec;
+use crate::program::{ExternalProgram, ProcessSpec};
 use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
     Program, RequestOrigin, RunningProcess, Wake, response_outcome,
@@ -242,6 +243,8 @@ pub(crate) struct Trie {
     /// after one occurrence of an input and not after another. That is reported as nondeterminism
     /// only for other processes, because the recording of a program has its own check.
     is_external: bool,
+    /// The external program that the process represents, except in the live mode.
+    pub(super) external: Option<Rc<dyn ExternalProgram>>,
     /// Whether the process is a worker in the live mode. Its histories are so long that they are
     /// not replayed just to check that it is deterministic.
     is_live: bool,
@@ -263,6 +266,7 @@ impl Trie {
             dialect,
             sessions: spec.sessions,
             is_external: spec.is_program(),
+            external: spec.external.clone(),
             is_live: spec.live.is_some(),
             nodes: Vec::new(),
             digests: Digests::default(),

@@ -30,7 +30,7 @@ use rowlock_program::Program;
 use self::history::Histories;
 pub use self::setup::{run_setup, start_micros};
 use super::{Client, Transcript};
-use crate::Greeting;
+use crate::{Greeting, Pings};
 
 /// The values from which the random seeds of programs are derived in one series of the live mode. A
 /// series starts the workers from the initial state, and then repeatedly gives them a few jobs with
@@ -85,7 +85,8 @@ impl Client {
 
     fn into_histories(self, server: &dyn Protocol, seed: SeriesSeed) -> (String, Rc<Shared>) {
         let name = self.name.clone();
-        let histories = Histories::new(self, Greeting::for_checked_program(server), seed);
+        let greeting = Greeting::for_checked_program(server, Pings::new(self.may_lose_sessions));
+        let histories = Histories::new(self, greeting, seed);
         (name, Rc::new(Shared(RefCell::new(histories))))
     }
 }

@@ -103,7 +103,8 @@ impl Upkeep {
         let kinds: Option<Vec<Upkeep>> = statements
             .map(|s| Upkeep::of_statement(&s, dialect))
             .collect();
-        kinds?.into_iter().max()
+        // A request without any statement is a ping.
+        Some(kinds?.into_iter().max().unwrap_or(Upkeep::Lookup))
     }
 
     fn of_statement(statement: &Statement<'_>, dialect: Dialect) -> Option<Upkeep> {
@@ -183,6 +184,7 @@ mod tests {
     #[test]
     fn pings_and_lookups_of_types_change_nothing() {
         for sql in [
+            "",
             "SELECT 1",
             "SELECT $1::regtype::oid",
             "SELECT version(), pg_catalog.version()",
