@@ -3,6 +3,7 @@
 import platform
 import select
 import subprocess
+from functools import partial
 
 import psycopg
 import pytest
@@ -146,3 +147,32 @@ def test_a_lost_update_is_explained_by_the_loss_of_its_lock(rowlock):
     report = " ".join(result.report.split())
     assert "an advisory lock is released when its session ends" in report
     assert "FOR UPDATE" not in report
+
+
+def guarded(url, *, is_atomic):
+    """Adds to the counter under a lock on another connection, and exits after any error."""
+    guard = psycopg.connect(url, autocommit=True)
+    connection = psycopg.connect(url, autocommit=True)
+    guard.execute("SELECT pg_advisory_lock(1)")
+    if is_atomic:
+        connection.execute(INCREMENT)
+    else:
+        (n,) = connection.execute("SELECT n FROM counter").fetchone()
+        connection.execute("UPDATE counter SET n = %s", [n + 1])
+    guard.execute("SELECT pg_advisory_unlock(1)")
+
+
+def test_an_update_is_lost_although_its_program_fails_afterward(rowlock):
+    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=False), count=2).kills(1)
+    assert rowlock.check().verdict == "review"
+
+
+def test_a_program_that_a_fault_ends_leaks_no_lock(rowlock):
+    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2).kills(1).assert_holds()
+
+
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.long
+def test_a_program_that_a_fault_ends_leaks_no_lock_on_a_server(rowlock):
+    rowlock.on("postgres").setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2)
+    rowlock.drops(1).assert_holds()

@@ -38,13 +38,15 @@
 //!   the second gets 404 in a serial run. The rows must still be those of a complete serial run.
 //! - **A process crashes or pauses.** A crashed process counts as having run either fully or not at
 //!   all. For example, a transfer that is rolled back passes, but one that has only debited the
-//!   first account does not. After a pause, the serial runs with the same pause between two turns
+//!   first account does not. Nor does a process count as not having run if it has committed its
+//!   update, and another process has overwritten that. After a pause, the serial runs with the same pause between two turns
 //!   count too, so a coupon may expire during the pause.
 //! - **A generated value differs.** For example, it does not matter whether an order gets the key 1
 //!   or 2, as long as its items and its response refer to the same key.
 
 mod answer;
 mod contrast;
+mod crashes;
 mod describe;
 mod draws;
 mod failure;
@@ -144,7 +146,7 @@ pub struct Participant {
     /// incomplete serial run.
     pub answers: Vec<Answer>,
     /// The number of the process's committed transactions that wrote a row, even if they stored the
-    /// values that the row already had. The judge only tests whether this is 0.
+    /// values that the row already had.
     pub writes: u32,
     /// The conflicts and the committed writes of the process's SQL statements. For an HTTP server,
     /// this covers all its requests together, because it is not known which request sent a

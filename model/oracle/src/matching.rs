@@ -348,7 +348,7 @@ impl Comparison<'_> {
     /// The remaining actors of `serial` must be exactly those that have answered in the concurrent
     /// run, apart from the ones in `absent`, which have left their work undone. If no selection
     /// achieves that, the result is empty.
-    fn silent_actors(&self, absent: &[usize], serial: &Sample) -> Vec<Vec<usize>> {
+    pub(crate) fn silent_actors(&self, absent: &[usize], serial: &Sample) -> Vec<Vec<usize>> {
         let unanswered = self.unanswered();
         let may_be_silent = |at: &usize| unanswered.contains_key(&serial.actors[*at].class);
         let candidates = Vec::from_iter((0..serial.actors.len()).filter(may_be_silent));
@@ -383,6 +383,7 @@ impl Comparison<'_> {
             let absent = Vec::from_iter(absent.into_iter().map(|(at, _)| at));
             samples.clone().into_iter().flat_map(move |serial| {
                 let each = self.silent_actors(&absent, serial).into_iter();
+                let each = each.filter(|silent| self.accounts_for_commits(&absent, serial, silent));
                 Vec::from_iter(each.map(|silent| self.pair(&absent, serial, &silent)))
             })
         })

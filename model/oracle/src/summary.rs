@@ -108,10 +108,24 @@ pub(crate) enum Conflict {
 /// The number of conflicts of each kind, by the table of their statement.
 pub(crate) type Conflicts = BTreeMap<(Conflict, Option<TableName>), u32>;
 
+/// Whether a process has committed a write, and whether it may have undone that write on purpose.
+/// For example, a worker marks a job as running, loses a connection, and marks the job as new again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Commits {
+    #[default]
+    None,
+    /// The process has committed a write, and has had no error, conflict or fault since.
+    Undisturbed,
+    /// The process has had an error, a conflict or a fault after its last commit of a write.
+    Disturbed,
+    /// The process has committed a write, has then been disturbed, and has committed another write.
+    MaybeUndone,
+}
+
 /// The conflicts that the statements of a process have met, such as constraint violations and
 /// failed try-locks, and the writes that it has committed.
 ///
-/// The value does not depend on the order of independent statements. The model checker can
+/// The value does not depend on the order of the statements of other processes. The model checker can
 /// therefore include it in its states without distinguishing runs that are otherwise equivalent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StatementSummary {
@@ -137,6 +151,7 @@ pub struct StatementSummary {
     failed_guards: BTreeSet<(TableName, String)>,
     searches: Searches,
     committed: BTreeMap<TableName, Writes>,
+    commits: Commits,
     /// The uncommitted writes and the savepoints of each open transaction, by the number of its
     /// connection.
     open: BTreeMap<usize, Vec<Pending>>,
@@ -194,6 +209,7 @@ impl StatementSummary {
         }
         if let Some(error) = exchange.error {
             let failed = statements.get(replies.len());
+            self.record_disturbance();
             self.record_error(error, failed);
             if is_rejection(error) && !exchange.accepts_error {
                 let table = failed.and_then(Statement::table);
@@ -207,6 +223,24 @@ impl StatementSummary {
             (true, _) => {}
             (false, None) => self.commit(exchange.connection),
             (false, Some(_)) => drop(self.open.remove(&exchange.connection)),
+        }
+    }
+
+    /// Records that the database has committed a transaction of the process that wrote a row. The
+    /// statements do not always show that: a stored function may have written the row, or the reply
+    /// to the `COMMIT` may have been lost.
+    pub fn record_commit(&mut self) {
+        self.commits = match self.commits {
+            Commits::None | Commits::Undisturbed => Commits::Undisturbed,
+            Commits::Disturbed | Commits::MaybeUndone => Commits::MaybeUndone,
+        };
+    }
+
+    /// Records something that may make the process undo its earlier writes, such as a lost
+    /// connection. [`record`](Self::record) does this for the errors and conflicts of statements.
+    pub fn record_disturbance(&mut self) {
+        if self.commits == Commits::Undisturbed {
+            self.commits = Commits::Disturbed;
         }
     }
 
@@ -270,6 +304,7 @@ impl StatementSummary {
     fn record_conflict(&mut self, conflict: Conflict, statement: Option<&Statement<'_>>) {
         let table = statement.and_then(Statement::table);
         *self.conflicts.entry((conflict, table)).or_default() += 1;
+        self.record_disturbance();
     }
 
     fn record_schema_change(&mut self, statement: &Statement<'_>) {
@@ -364,16 +399,17 @@ impl StatementSummary {
         self.open.clear();
     }
 
-    /// Reduces each count of conflicts and writes to at most 1, and removes repeated entries from
-    /// the open transactions.
+    /// Reduces each count of conflicts to at most 1 and each count of writes to at most `limit`, and
+    /// removes repeated entries from the open transactions.
     ///
     /// The summary is part of the model checker's state. With growing counts, a process that loops
     /// would never return to an earlier state, and the search would not end. The lost precision can
-    /// change the kind of a finding, but never lets a wrong run pass.
-    pub fn saturate(&mut self) {
+    /// change the kind of a finding. In a run with a fault, the judge also compares how many writes
+    /// a process has committed, so `limit` must then exceed their number in the serial runs.
+    pub fn saturate(&mut self, limit: u32) {
         self.conflicts.values_mut().for_each(|count| *count = 1);
         for writes in self.committed.values_mut() {
-            writes.matched = writes.matched.min(1);
+            writes.matched = writes.matched.min(limit);
             writes.unmatched = writes.unmatched.min(1);
         }
         for pending in self.open.values_mut() {
@@ -465,6 +501,20 @@ impl StatementSummary {
 
     pub(crate) fn has_written(&self, table: &str) -> bool {
         self.writes_to(table).matched > 0
+    }
+
+    /// Returns whether the process has committed a write, and has written nothing after a later
+    /// error, conflict or fault. It has then not tried to undo its work.
+    pub(crate) fn has_lasting_commit(&self) -> bool {
+        matches!(self.commits, Commits::Undisturbed | Commits::Disturbed)
+    }
+
+    /// Returns whether the process has committed more statements that wrote a row of some table
+    /// than `other` has.
+    pub(crate) fn has_more_writes(&self, other: &StatementSummary) -> bool {
+        let of_other = |table: &TableName| other.committed.get(table).map_or(0, |w| w.matched);
+        let mut tables = self.committed.iter();
+        tables.any(|(table, writes)| writes.matched > of_other(table))
     }
 
     /// Returns whether the process has committed a statement that wrote a row of any table.

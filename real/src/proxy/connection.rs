@@ -142,7 +142,8 @@ pub(crate) struct Connection {
     /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
     /// session would release that, so the caller chooses when it happens.
     pub(crate) awaits_close: bool,
-    /// Whether the connection was still open when its program exited.
+    /// Whether the connection was still open when its program exited, unless the program has failed
+    /// after the loss of another connection.
     pub(crate) is_left_open: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.

@@ -748,6 +748,9 @@ impl<'a> Execution<'a> {
             PLAIN_COMMANDS.contains(&reply.tag.split(' ').next().unwrap_or(""))
         };
         self.has_locked_table |= !running.result.replies.iter().all(is_plain);
+        let mut errors = running.result.error.iter();
+        self.members[self.connections[at].process].has_lost_connection |=
+            errors.any(|error| error.class == ErrorClass::ConnectionLost);
         let session = SessionId(at as u8);
         let is_victim = is_deadlock_victim(running);
         let event = match running.request.event {

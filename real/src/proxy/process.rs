@@ -86,6 +86,8 @@ pub(crate) struct Member {
     /// connection. An unsuccessful exit is then not a violation. See
     /// [`allow_failure`](Self::allow_failure).
     pub(crate) is_excused: bool,
+    /// Whether the process has been told that one of its connections is lost.
+    pub(crate) has_lost_connection: bool,
     /// The error that has stopped the process's script, because the failed step is configured
     /// neither to continue nor to retry after that error.
     pub(crate) unhandled_error: Option<DbError>,
@@ -113,6 +115,7 @@ impl Member {
             may_fail: false,
             has_crashed: false,
             is_excused: false,
+            has_lost_connection: false,
             unhandled_error: None,
             events: Arc::default(),
             server: Server::default(),
@@ -514,6 +517,9 @@ impl Execution<'_> {
             self.release_reports(process, usize::MAX)?;
         }
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
+        // A program that fails after it has lost a connection is treated as if it had crashed, so
+        // the locks of its other sessions are no leak.
+        let has_crashed = bad_exit.is_some() && self.members[process].has_lost_connection;
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));
         }
@@ -540,7 +546,8 @@ impl Execution<'_> {
         for at in self.connections_of(process) {
             let connection = &mut self.connections[at];
             connection.has_finished |= !reaction.responses.is_empty();
-            connection.is_left_open |= reaction.exit.is_some() && !connection.is_orphan;
+            connection.is_left_open |=
+                reaction.exit.is_some() && !has_crashed && !connection.is_orphan;
             connection.is_orphan |=
                 reaction.exit.is_some() || reaction.closed.contains(&connection.peer);
         }
@@ -782,6 +789,7 @@ impl Execution<'_> {
     pub(crate) fn report_loss(&mut self, at: usize, error: DbError) -> Result<(), Halt> {
         let Connection { process, peer, .. } = self.connections[at];
         self.members[process].allow_failure();
+        self.members[process].has_lost_connection = true;
         if self.members[process].is_program() {
             return self.feed(process, Input::Close(peer), true).map(drop);
         }

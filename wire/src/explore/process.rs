@@ -68,6 +68,7 @@ pub(super) async fn act(
     let mut printed = String::new();
     let mut errors = Vec::new();
     let mut has_timed_out = false;
+    let mut has_lost_session = false;
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
     let mut time = start;
@@ -109,8 +110,16 @@ pub(super) async fn act(
             let stdout = bindings.instantiate(&step.behavior.stdout);
             host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
             // The sessions stay open, so that the explorer can check them for leaked locks before
-            // it closes them.
-            idle.into_values().for_each(SimSession::leave_open);
+            // it closes them. A program that fails after it has lost a connection is treated as if
+            // it had crashed, so the locks of its other sessions are no leak.
+            let has_crashed = has_lost_session && exit.failure().is_some();
+            for session in idle.into_values() {
+                if has_crashed {
+                    let _ = session.close().await;
+                } else {
+                    session.leave_open();
+                }
+            }
             return Ended(exit.failure().filter(|_| !may_fail));
         }
         if !calls.add(&step.behavior.calls, &bindings, recording, host) {
@@ -165,8 +174,7 @@ pub(super) async fn act(
             Arrival::Reply((at, session, reply)) => {
                 idle.insert(at, session);
                 let error = reply.response.error();
-                // Exiting because of an injected fault is like a crash.
-                may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+                has_lost_session |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 if let Some(error) = error {
                     may_fail |= rewriter.as_ref().is_some_and(|r| r.excuses(error));
                     has_timed_out =
@@ -182,7 +190,7 @@ pub(super) async fn act(
             Arrival::Request(title) => Input::Request(title),
             Arrival::Notification((at, reply)) => {
                 // The only possible error is the termination of the session.
-                may_fail |= reply.response.error().is_some();
+                has_lost_session |= reply.response.error().is_some();
                 Input::Notification(at, symbolic(&reply))
             }
             Arrival::Timer(awakening) => {
@@ -191,6 +199,8 @@ pub(super) async fn act(
                 Input::Timer
             }
         };
+        // Exiting because of an injected fault is like a crash.
+        may_fail |= has_lost_session;
         if let Some(silence) = silence.get().filter(|_| input != Input::Timer) {
             host.observe_coarse_time();
             if let Some(timers) = silence.timers_before(now) {

@@ -84,6 +84,9 @@ fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
             None => {
                 writes += u32::from(!step.starts_with("SELECT"));
                 record(&mut summary, step, &mut is_in_transaction);
+                if !step.starts_with("SELECT") && !step.contains(" ?") && !is_in_transaction {
+                    summary.record_commit();
+                }
             }
         }
     }
@@ -959,6 +962,53 @@ fn a_crashed_process_has_run_fully_or_not_at_all() {
             "answer process:status",
         ),
     ]);
+}
+
+#[test]
+fn a_process_that_has_committed_its_update_does_not_count_as_not_having_run() {
+    const ADD: &str = "SELECT t; UPDATE t SET n = 1; SELECT unlock() => exit 0";
+    const NO_UNLOCK: &str = "SELECT t; UPDATE t SET n = 1; SELECT unlock() ?57P01 => excused";
+    let program = Program::new("t(n): 0", [("t(n): 12", ADD), ("t(n): 24", ADD)]);
+    program.assert(&[
+        ("t(n): 12", &[ADD, NO_UNLOCK], "differs t.n"),
+        ("t(n): 12", &[ADD, "UPDATE t SET n = 1 =>"], "differs t.n"),
+        ("t(n): 12", &[NO_UNLOCK, NO_UNLOCK], "differs t.n"),
+        ("t(n): 24", &[ADD, NO_UNLOCK], "holds"),
+        ("t(n): 24", &[NO_UNLOCK, NO_UNLOCK], "holds"),
+        ("t(n): 12", &[NO_UNLOCK, "SELECT t =>"], "holds"),
+        ("t(n): 12", &[ADD, "SELECT t ?57P01 => excused"], "holds"),
+    ]);
+
+    // A stored function hides the table that it writes.
+    const CALL: &str = "CALL add() => exit 0";
+    let program = Program::new("t(n): 0", [("t(n): 12", CALL), ("t(n): 24", CALL)]);
+    program.assert(&[("t(n): 12", &[CALL, "CALL add() =>"], "differs t.n")]);
+}
+
+#[test]
+fn a_process_may_be_interrupted_between_its_transactions() {
+    const JOB: &str = "UPDATE t SET state = 1; UPDATE t SET state = 2, n = n + 1 => exit 0";
+    let once = "t(state,n): 2,1";
+    let program = Program::new("t(state,n): 0,0", [(once, JOB), ("t(state,n): 2,2", JOB)]);
+    let releases = "UPDATE t SET state = 1; SELECT t ?57P01; UPDATE t SET state = 0 => excused";
+    let undoes = "UPDATE t SET state = 1; UPDATE t SET n = 1; UPDATE t SET n = 0 =>";
+    program.assert(&[
+        (once, &[JOB, "UPDATE t SET state = 1 =>"], "holds"),
+        (once, &[JOB, releases], "holds"),
+        (once, &[JOB, undoes], "holds"),
+        (once, &[JOB, &JOB.replace("exit 0", "")], "differs t.n"),
+    ]);
+
+    // The process has finished its writes to one table, but not to the other.
+    const BOTH: &str = "UPDATE t SET n = 1; UPDATE u SET n = n + 1 => exit 0";
+    let once = "t(n): 1; u(n): 1";
+    for (twice, expected) in [
+        ("t(n): 1; u(n): 2", "holds"),
+        ("t(n): 2; u(n): 2", "differs t.n,u.n"),
+    ] {
+        let program = Program::new("t(n): 0; u(n): 0", [(once, BOTH), (twice, BOTH)]);
+        program.assert(&[(once, &[BOTH, "UPDATE t SET n = 1 =>"], expected)]);
+    }
 }
 
 #[test]

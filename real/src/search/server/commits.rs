@@ -282,6 +282,7 @@ impl Listener for CommitLog {
             &mut open.has_written,
         );
         if !step.changes.is_empty() {
+            self.summaries.entry(process).or_default().record_commit();
             self.committed.push(Transaction {
                 process,
                 has_written: true,
@@ -329,6 +330,9 @@ impl Listener for CommitLog {
                     is_in_transaction,
                 };
                 let summary = self.summaries.entry(process).or_default();
+                if run.members[process].has_lost_connection {
+                    summary.record_disturbance();
+                }
                 summary.record(&exchange, dialect);
             }
             let error = running.result.error.iter();
@@ -356,6 +360,12 @@ impl Listener for CommitLog {
                 new.into_iter().for_each(|t| t.has_written = true);
             }
             self.data_version = version;
+        }
+        for transaction in &self.committed[self.seen..] {
+            if transaction.has_written && !transaction.is_startup {
+                let summary = self.summaries.entry(transaction.process).or_default();
+                summary.record_commit();
+            }
         }
         if !self.watched.is_empty() {
             self.log_accesses(run, completed);

@@ -75,6 +75,9 @@ pub(crate) struct Config {
     /// only until the known deadlines. This applies only if some code computes with the time, so
     /// that it may have a deadline that is not known.
     pub(crate) has_longest_pauses: bool,
+    /// Whether the bounds allow a fault that can interrupt a process: a crash, a terminated session,
+    /// a lost connection or a cancellation.
+    pub(crate) has_faults: bool,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
     /// Whether the bound on clock advances is Rowlock's default instead of a value that the user

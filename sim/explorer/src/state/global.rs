@@ -425,6 +425,7 @@ impl GlobalState {
             max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
             time_use: vec![TimeUse::default(); specs.len()],
             has_longest_pauses: true,
+            has_faults: [bounds.crashes, bounds.kills, bounds.drops, bounds.cancels] != [0; 4],
             has_clock_budget: bounds.clock > 0,
             has_default_clock: false,
             separates_sorted_times: true,

@@ -85,6 +85,7 @@ impl GlobalState {
             return Err(error.into());
         }
         race.serial_results.looping.clone_from(&found.looping);
+        let most_writes = found.most_writes();
         // If a run of a program was abandoned, a correct outcome may be missing, so no comparison
         // is made.
         let programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
@@ -98,6 +99,7 @@ impl GlobalState {
             }
             (Ok((runs, steps)), None) => self.learn_oracle(runs, &steps)?,
         }
+        self.race().serial_results.most_writes = Some(most_writes);
         Ok(())
     }
 

@@ -135,6 +135,12 @@ impl SerialRuns {
         result
     }
 
+    /// Returns the greatest number of transactions with a write that one process has committed.
+    pub(super) fn most_writes(&self) -> u32 {
+        let processes = self.runs.iter().flat_map(|serial| &serial.run.processes);
+        processes.map(|process| process.writes).max().unwrap_or(0)
+    }
+
     /// Returns the serial runs that were collected, even if some orders of the processes could not
     /// be run.
     pub(super) fn into_runs(self) -> Vec<SerialRun> {

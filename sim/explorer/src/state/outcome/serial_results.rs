@@ -29,6 +29,9 @@ pub(crate) struct SerialResults {
     /// The greatest number of *turns* in a serial run. A turn is the work of one process, or of one
     /// request to an HTTP server.
     pub(crate) turns: usize,
+    /// The greatest number of transactions with a write that one process has committed in a serial
+    /// run, or `None` until those runs have been made.
+    pub(crate) most_writes: Option<u32>,
     /// The reason why the serial runs could not be completed, so that `oracle` is `None` and no run
     /// can be compared with them. It is `None` if they have succeeded or are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,

@@ -102,11 +102,12 @@ impl GlobalState {
         if new.answers.iter().any(|answer| answer.request.is_some()) {
             new.answers.retain(|answer| answer.request.is_some());
         }
-        // Cap the counts at 1, because growing counts would keep a loop from ever returning to a
-        // known state. An external program never returns to one anyway, so its counts stay exact.
+        // Cap the counts, because growing counts would keep a loop from ever returning to a known
+        // state. An external program never returns to one anyway, so its counts stay exact.
         if !self.config.actors[process].is_external {
-            new.writes = new.writes.min(1);
-            new.summary.saturate();
+            let limit = self.write_count_limit();
+            new.writes = new.writes.min(limit);
+            new.summary.saturate(limit);
         }
         new.events.sort_unstable();
         new.answers.sort_unstable();
@@ -117,6 +118,17 @@ impl GlobalState {
         };
         self.race().tallies.insert(digest, new);
         self.set_tally(process, digest);
+    }
+
+    /// Returns the number up to which a tally counts the writes of a process. If a fault can
+    /// interrupt the process, the judge must know whether it has committed fewer writes than in a
+    /// serial run, as many, or more. Otherwise it only matters whether there was a write.
+    fn write_count_limit(&mut self) -> u32 {
+        if !self.config.has_faults {
+            return 1;
+        }
+        let most = self.race().serial_results.most_writes;
+        most.map_or(u32::MAX, |most| most + 1)
     }
 
     /// Returns whether a process runs the steps of a scenario.
@@ -235,7 +247,10 @@ impl GlobalState {
     /// Records that a task of a process is canceled.
     pub(crate) fn tally_cancellation(&mut self, process: usize) {
         if self.race.is_some() {
-            self.update_tally(process, |tally| tally.is_interrupted = true);
+            self.update_tally(process, |tally| {
+                tally.is_interrupted = true;
+                tally.summary.record_disturbance();
+            });
         }
     }
 
@@ -265,7 +280,10 @@ impl GlobalState {
             && self.write_count() > self.race().writes_before_step
         {
             self.record_commit(process);
-            self.update_tally(process, |tally| tally.writes += 1);
+            self.update_tally(process, |tally| {
+                tally.writes += 1;
+                tally.summary.record_commit();
+            });
         }
     }
 
