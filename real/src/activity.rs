@@ -21,6 +21,8 @@ pub(crate) struct Activity {
     pub(crate) may_have_written: bool,
     /// Whether two processes may have competed for a row or a lock.
     pub(crate) may_have_contention: bool,
+    /// Whether a program on SQLite has read the time of day.
+    pub(crate) has_read_clock: bool,
     /// The processes that have sent a statement.
     pub(crate) active: BTreeSet<usize>,
     /// The HTTP requests that the application has accepted, as opposed to answering with an error
@@ -61,6 +63,7 @@ impl Activity {
         self.has_sent_write |= later.has_sent_write;
         self.may_have_written |= later.may_have_written;
         self.may_have_contention |= later.may_have_contention;
+        self.has_read_clock |= later.has_read_clock;
         self.active.extend(later.active);
         self.accepted.extend(later.accepted);
         self.occurred.extend(later.occurred);
@@ -153,6 +156,7 @@ mod tests {
         steps.record(0, "insert".into(), Some(&error));
         steps.record(0, "insert".into(), None);
         Activity {
+            has_read_clock: true,
             has_sent_write: true,
             may_have_written: true,
             may_have_contention: true,

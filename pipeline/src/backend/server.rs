@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
+use rowlock_model::scope::duration_text;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
-use rowlock_real::search::{self, RecordedTest, SearchLimits, SearchResult};
+use rowlock_real::search::{self, Expiry, RecordedTest, SearchLimits, SearchResult};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::{Process, Step, StepAction};
@@ -20,7 +21,9 @@ use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
 use crate::simulation::coverage::vacuous_hint;
-use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
+use crate::{
+    Counts, Exploration, Granularity, Note, Progress, Setting, Verdict, Violation, supervise,
+};
 
 /// The number of runs allowed for trying one candidate fix is `RUNS.0 + RUNS.1 * n`, where `n` is
 /// the number of runs of the search that found the violation. All candidates together may use
@@ -139,6 +142,53 @@ impl<'a> Server<'a> {
         self.proxy.probe(&options, order)
     }
 
+    /// Searches the case. If the user has set no bound on delays, programs on SQLite are first searched
+    /// without any. If that passes although something can expire, such as a lease, the case gets one delay
+    /// and is searched again. The searches for fixes then have that delay too.
+    fn explore(
+        &mut self,
+        options: &SearchOptions,
+        interrupt: Interrupt<'_>,
+        on_run: &dyn Fn(&Counts),
+    ) -> Result<SearchResult, ProxyError> {
+        let proxy_options = search::SearchOptions {
+            on_run,
+            ..proxy_options(self.context, &self.searched, options, interrupt)
+        };
+        let mut result = self.proxy.explore(&proxy_options)?;
+        let bounds = &self.searched.case.bounds;
+        let found = &mut result.exploration;
+        if bounds.delays.is_some()
+            || !result.has_read_clock
+            || !found.verdict.holds_or_lacks_event()
+        {
+            return Ok(result);
+        }
+        match self.proxy.find_expiry(&proxy_options) {
+            Ok(Expiry::NotSeen) => Ok(result),
+            Ok(Expiry::BeyondMaxDelay) => {
+                found.verdict = Verdict::stopped(format!(
+                    "no violation without a delay, but the programs compare the clock with a time that \
+                     is more than {} away, such as the end of a lease",
+                    duration_text(bounds.max_delay_ms)
+                ));
+                found.notes.extend([
+                    Note::hint("to check what happens when that time passes, raise ")
+                        .setting(Setting::MaxDelay, ""),
+                    Note::hint("to assume that it never passes, set ")
+                        .setting(Setting::DelayBound, " to 0"),
+                ]);
+                Ok(result)
+            }
+            // If a limit has stopped the experiment, the search finds out by itself or states that limit.
+            Ok(Expiry::WithinMaxDelay) | Err(ProxyError::Unsupported(_)) => {
+                self.searched.case.bounds.delays = Some(1);
+                self.explore(options, interrupt, on_run)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Adjusts a result for the features that a real server could not explore. A search that would
     /// hold becomes `incomplete` if the case needs any of them. `inner_race` describes a statement
     /// that may have a race inside it, which only the simulator can explore.
@@ -243,12 +293,8 @@ impl Backend for Server<'_> {
             observer.update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(options.time_limit, options.deadline);
-        let proxy_options = search::SearchOptions {
-            on_run: &on_run,
-            ..proxy_options(self.context, &self.searched, options, &stop)
-        };
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let result = self.proxy.explore(&proxy_options);
+        let result = self.explore(options, &stop, &on_run);
         // If the database server has stopped, the setup and the programs fail too. Report the
         // server's failure instead of theirs.
         if result.is_err() {

@@ -43,6 +43,7 @@ use self::run::{initial_seeds, retry};
 use self::server::checks::OBSERVABLE;
 pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
 use self::server::{ServerRunner, probe};
+pub use self::stages::Expiry;
 use self::stages::{Findings, SerialRuns, StageResults};
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError};
 use crate::proxy::connection::Unscheduled;
@@ -85,6 +86,8 @@ pub struct SearchResult {
     /// Describes a statement that could race with another process in the middle of its execution. A
     /// real server runs each statement as a whole, so the search has not explored that race.
     pub inner_race: Option<String>,
+    /// Whether a program on SQLite has read the time of day. If not, nothing can expire.
+    pub has_read_clock: bool,
     /// The reason why the application's server, which a [command](RecordedTest::command) starts,
     /// had to be started again for every run instead of being kept running. It is `None` if that
     /// was not necessary. The text completes a sentence that begins with "the server".
@@ -108,6 +111,7 @@ impl SearchResult {
         Ok(SearchResult {
             exploration,
             errors: results.search.activity.errors,
+            has_read_clock: results.search.activity.has_read_clock,
             inner_race: results.search.activity.inner_race,
             cold_reason: watch.and_then(|watch| Some(watch.cold_reason()?.to_string())),
             serial: results.serial,
@@ -187,6 +191,20 @@ impl Proxy {
                 found.notes.extend(note.map(Note::hint));
             }
             Ok(result)
+        })
+    }
+
+    /// Finds out whether a delay changes what the programs of a case on SQLite do, as it does if it
+    /// lets a lease expire. That takes about two runs for each commit of a serial run.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. A limit or a run that does not end is reported as unsupported.
+    pub fn find_expiry(&mut self, options: &SearchOptions<'_>) -> Result<Expiry, ProxyError> {
+        with_runner(&mut self.database, options, |runner| {
+            runner.policy.stop_rules.may_start_late = true;
+            retry(runner, Discarded::Everything, |runner| {
+                stages::find_expiry(runner, options)
+            })
         })
     }
 

@@ -144,6 +144,7 @@ fn advisory_lock_on_sqlite() {
 #[test]
 fn lease_on_sqlite() {
     let outcome = two_workers(Server::Sqlite, Service::Lease, 1)
+        .delays(0)
         .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
         .at_end("the queue is drained", "SELECT id FROM job")
         .assert_holds();

@@ -352,6 +352,7 @@ impl Execution<'_> {
             }
             self.compare_copies(&mut step)?;
             self.activity.has_sent_write |= step.accesses.has_write_locked;
+            self.activity.has_read_clock |= step.accesses.has_read_clock;
             self.activity.may_have_written |= !step.changes.is_empty();
             self.record_file_step(&step);
             self.notify(|listener, run| listener.on_file_step(run, &step));

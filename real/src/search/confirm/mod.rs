@@ -33,7 +33,7 @@ use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 pub(super) use self::differences::shape;
 use self::differences::{Differences, OtherValues};
-use super::run::{Breach, initial_seeds, retry};
+use super::run::{Breach, Timing, initial_seeds, retry};
 use super::server::ServerRunner;
 use super::server::checks::{Checks, OBSERVABLE};
 use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders};
@@ -257,7 +257,7 @@ fn try_confirm(
             // change the kind of another finding. Further serial runs rule that out.
             let is_doubtful = violation.is_for_review() || !run.is_violated;
             if let Some((outcome, finding)) = run.rejected.as_ref().filter(|_| is_doubtful) {
-                serial.reconsider(runner, case, outcome, finding)?;
+                serial.reconsider(runner, case, outcome, Timing::Usual, finding)?;
             }
             Ok(run)
         })?;
@@ -586,7 +586,7 @@ fn attempt<'a>(
         let mut end = follower.drain(&mut checks)?;
         if let End::Finished = end
             && let Some((outcome, accesses)) = checks.outcome(&mut follower.run)?
-            && let Some(judgment) = serial.judge(case, &outcome, &accesses)
+            && let Some(judgment) = serial.judge(case, &outcome, &accesses, Timing::Usual)
         {
             if let Some(reason) = serial.instability(&judgment.finding) {
                 return Err(Halt::Limit(reason));

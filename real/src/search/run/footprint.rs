@@ -133,6 +133,12 @@ impl Footprint {
         })
     }
 
+    /// Returns whether the step may commit a change to a table.
+    pub(crate) fn may_commit(&self) -> bool {
+        let mut of_file = self.accesses.get(&Object::File).into_iter().flatten();
+        self.commits() || of_file.any(|access| access.is_write)
+    }
+
     fn commits(&self) -> bool {
         self.accesses.iter().any(|(object, accesses)| {
             matches!(object, Object::Data(_)) && accesses.iter().any(|access| access.is_write)

@@ -127,6 +127,9 @@ pub(crate) struct SerialPlan<'a> {
     /// Whether the sequences skip some values first, so that generated keys differ from the usual
     /// ones.
     pub(crate) is_perturbed: bool,
+    /// The position in `order` before which the clocks of programs on SQLite jump forward by
+    /// `Bounds::max_delay_ms`, if there is one.
+    pub(crate) delay_before: Option<usize>,
     /// The results that the first requests of `order` had in their test, such as their statuses.
     /// The run fails if they have other results now.
     pub(crate) expected: &'a [KnownTurn],
@@ -251,6 +254,24 @@ pub(crate) struct RunRecord {
     /// The label and the output of each program, if the run [may be reported](RunPlan::may_report).
     pub(crate) output: Vec<(String, String)>,
     pub(crate) data_flow: Option<DataFlow>,
+}
+
+impl RunRecord {
+    pub(crate) fn timing(&self) -> Timing {
+        let mut moves = self.path.steps.iter().map(|step| step.choice.1);
+        if moves.any(|chosen| matches!(chosen, Move::Delay(_))) {
+            Timing::Delayed
+        } else {
+            Timing::Usual
+        }
+    }
+}
+
+/// Whether the clocks have [jumped](Move::Delay) in a run. That decides which outcomes are correct.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timing {
+    Usual,
+    Delayed,
 }
 
 /// A violated property, or a difference that is for review, as it was detected in one run. It does

@@ -54,6 +54,9 @@ impl Execution<'_> {
         let mut record = SerialRecord::default();
         record.outcomes.push(self.outcome(case, &start, is_server)?);
         for (position, turn) in plan.order.iter().enumerate() {
+            if plan.delay_before == Some(position) {
+                self.delay(Duration::from_millis(case.bounds.max_delay_ms));
+            }
             let has_ended = self.take_turn(turn)?;
             if let Some(known) = plan.expected.get(position) {
                 let checked = self.check_turn(case, known);

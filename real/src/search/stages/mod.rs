@@ -14,6 +14,7 @@
 
 mod copies;
 mod counterexample;
+mod deadlines;
 mod findings;
 mod fix;
 mod locate;
@@ -34,6 +35,8 @@ use rowlock_model::verdict::{Verdict, Violation};
 
 use self::counterexample::Counterexample;
 pub(super) use self::counterexample::{breach_of, is_judged};
+pub use self::deadlines::Expiry;
+pub(super) use self::deadlines::find_expiry;
 pub(super) use self::findings::Findings;
 pub(super) use self::fix::try_fix;
 use self::locate::locate;

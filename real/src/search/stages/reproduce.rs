@@ -15,7 +15,9 @@ use super::counterexample::Counterexample;
 use super::serial::SerialRuns;
 use crate::halt::{Halt, MemorySymptom, Retry, check_interrupt};
 use crate::search::options::SearchOptions;
-use crate::search::run::{DataFlow, Path, Prefix, Processes, RunPlan, RunRecord, Runner, optional};
+use crate::search::run::{
+    DataFlow, Path, Prefix, Processes, RunPlan, RunRecord, Runner, Timing, optional,
+};
 
 /// Returns the violation that the order of a counterexample has in another run, with its call
 /// stacks and its cause. It may be milder than the first one. Returns `None` if two attempts show
@@ -97,7 +99,7 @@ fn plan<'a>(
 
 fn judge(options: &SearchOptions<'_>, serial: &SerialRuns, run: &RunRecord) -> Option<Judgment> {
     let (outcome, accesses) = run.outcome.as_ref()?;
-    serial.judge(options.case, outcome, accesses)
+    serial.judge(options.case, outcome, accesses, run.timing())
 }
 
 /// Like [`optional`], but also turns a sign of state in the servers' memory into `None`. It is for
@@ -123,7 +125,8 @@ fn passes_control(
     let Some(outcome) = control.flatten() else {
         return Ok(false);
     };
-    let Some(Judgment { finding, .. }) = serial.judge(options.case, &outcome, &[]) else {
+    let Some(Judgment { finding, .. }) = serial.judge(options.case, &outcome, &[], Timing::Usual)
+    else {
         return Ok(true);
     };
     // A response body may differ just because it identifies the server process. That is irrelevant
@@ -131,7 +134,7 @@ fn passes_control(
     if finding.kind == FindingKind::Answer && found.kind() != Some(finding.kind) {
         return Ok(true);
     }
-    serial.reconsider(runner, options.case, &outcome, &finding)?;
+    serial.reconsider(runner, options.case, &outcome, Timing::Usual, &finding)?;
     Ok(false)
 }
 
@@ -160,7 +163,7 @@ fn run_traced(
     if let (Some(Judgment { finding, .. }), Some((outcome, _))) = (&judgment, &run.outcome)
         && Some(finding) != found.finding()
     {
-        serial.reconsider(runner, case, outcome, finding)?;
+        serial.reconsider(runner, case, outcome, run.timing(), finding)?;
     }
     let judgment = judgment.filter(|judgment| serial.instability(&judgment.finding).is_none());
     let all = Counterexample::all(case, &run, judgment.as_ref()).into_iter();

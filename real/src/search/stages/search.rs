@@ -268,14 +268,15 @@ impl<'a> Search<'a> {
         let Some((outcome, accesses)) = &run.outcome else {
             return Ok(None);
         };
-        let mut judgment = serial.judge(case, outcome, accesses);
+        let timing = run.timing();
+        let mut judgment = serial.judge(case, outcome, accesses, timing);
         if judgment.is_some() && serial.perturb_late(runner, case)? {
-            judgment = serial.judge(case, outcome, accesses);
+            judgment = serial.judge(case, outcome, accesses, timing);
         }
         let Some(judgment) = judgment else {
             return Ok(None);
         };
-        serial.reconsider(runner, case, outcome, &judgment.finding)?;
+        serial.reconsider(runner, case, outcome, timing, &judgment.finding)?;
         match serial.instability(&judgment.finding) {
             None => Ok(Some(judgment)),
             Some(reason) if self.options.keeps_going => {

@@ -20,7 +20,7 @@ use crate::activity::Errors;
 use crate::halt::{Halt, Retry};
 use crate::search::options::RecordedTest;
 use crate::search::run::{
-    Processes, Runner, SerialPlan, Turn, all_orders, describe_instability, distinct_orders,
+    Processes, Runner, SerialPlan, Timing, Turn, all_orders, describe_instability, distinct_orders,
     optional, turn_names,
 };
 
@@ -37,6 +37,9 @@ pub(crate) struct SerialRuns {
     /// For each serial order, the outcome at the start and after each process or request has
     /// finished.
     prefixes: Vec<SerialRun>,
+    /// Further outcomes like those in `prefixes`, of serial runs in which the clocks jump forward. There
+    /// is one list for each position of the jump, such as before the second process.
+    delayed: Vec<Vec<SerialRun>>,
     /// The orders that have ended.
     orders: Vec<Vec<Turn>>,
     /// The label of a process that has not ended in some order.
@@ -55,7 +58,7 @@ pub(crate) struct SerialRuns {
     /// The findings that have been [checked against further serial runs](Self::reconsider), each
     /// with the last outcome that had it. They are judged again whenever later serial runs reveal
     /// more values that vary.
-    upheld: BTreeMap<Finding, Run>,
+    upheld: BTreeMap<Finding, (Run, Timing)>,
 }
 
 /// Runs the processes of a case one after another in each order, and builds the oracle from the
@@ -85,8 +88,38 @@ pub(crate) fn run_serial_orders(
             .retain(|order| others.remove(&turn_names(case, order)));
         serial.exemptions = test.map_or(&[], |test| test.exemptions);
         serial.oracle = Some(serial.make_oracle(case, &[])?);
+        if case.has_programs_on_sqlite() && case.bounds.delays > Some(0) {
+            serial.delayed = run_with_delays(runner, case)?;
+        }
     }
     Ok(serial)
+}
+
+/// Runs the serial orders with a delay before each process or request in turn, and returns the outcomes
+/// for each position of the delay. They show what may differ just because time has passed, as when a
+/// coupon expires between two requests.
+fn run_with_delays(runner: &mut dyn Runner, case: &Case) -> Result<Vec<Vec<SerialRun>>, Halt> {
+    let orders = distinct_orders(case);
+    let mut by_position = vec![Vec::new(); orders.first().map_or(0, Vec::len)];
+    for (position, runs) in by_position.iter_mut().enumerate() {
+        for order in &orders {
+            let mut plan = SerialPlan::new(order, Processes::Usual);
+            plan.delay_before = Some(position);
+            runs.extend(prefixes_of(case, order, runner.run_serial(&plan)?.outcomes));
+        }
+    }
+    Ok(by_position)
+}
+
+/// Labels the `outcomes` of a serial run of `order`, which are those at its start and after each process
+/// or request, with the part of the order that has run.
+fn prefixes_of(case: &Case, order: &[Turn], outcomes: Vec<Run>) -> Vec<SerialRun> {
+    let prefix = |(length, run)| SerialRun {
+        order: turn_names(case, &order[..length]),
+        is_complete: length == order.len(),
+        run,
+    };
+    outcomes.into_iter().enumerate().map(prefix).collect()
 }
 
 /// Runs serial orders until it is known whether some process fails in all of them. The result has
@@ -173,13 +206,8 @@ impl SerialRuns {
         let mut plan = SerialPlan::new(&order, Processes::Usual);
         plan.expected = expected;
         let record = self.variation.run(runner, &plan)?;
-        for (length, run) in record.outcomes.into_iter().enumerate() {
-            self.prefixes.push(SerialRun {
-                order: turn_names(case, &order[..length]),
-                is_complete: length == order.len(),
-                run,
-            });
-        }
+        self.prefixes
+            .extend(prefixes_of(case, &order, record.outcomes));
         self.errors.extend(record.errors);
         if let Some(process) = record.waiter {
             self.waiter = Some(Arc::clone(&case.processes[process].label));
@@ -255,9 +283,26 @@ impl SerialRuns {
     }
 
     /// Compares an outcome with the serial runs so far, and returns how it differs. Returns `None`
-    /// if the outcome is acceptable, or if there are no serial runs to compare with.
-    pub(crate) fn judge(&self, case: &Case, run: &Run, accesses: &[Access]) -> Option<Judgment> {
-        judge(self.oracle.as_ref()?, run, accesses, case.database)
+    /// if the outcome is acceptable, or if there are no serial runs to compare with. A run with a delay
+    /// may also end like a serial run with a delay, and may have later timestamps.
+    pub(crate) fn judge(
+        &self,
+        case: &Case,
+        run: &Run,
+        accesses: &[Access],
+        timing: Timing,
+    ) -> Option<Judgment> {
+        let oracle = self.oracle.as_ref()?;
+        let after_delay = (timing == Timing::Delayed).then(|| {
+            let add = |oracle: Oracle, runs: &Vec<SerialRun>| oracle.with_serial_runs(runs);
+            self.delayed.iter().fold(oracle.after_clock_jump(), add)
+        });
+        judge(
+            after_delay.as_ref().unwrap_or(oracle),
+            run,
+            accesses,
+            case.database,
+        )
     }
 
     /// If two runs of the same serial order have had different outcomes, a finding may be just
@@ -324,6 +369,7 @@ impl SerialRuns {
         runner: &mut dyn Runner,
         case: &Case,
         outcome: &Run,
+        timing: Timing,
         finding: &Finding,
     ) -> Result<(), Halt> {
         if !may_be_chance(finding.kind) {
@@ -332,12 +378,13 @@ impl SerialRuns {
         let is_stable = |oracle: &Oracle| oracle.instability().is_none();
         let was_stable = self.oracle.iter().all(is_stable);
         let mut has_learned = self.perturb_other_orders(runner, case)?;
-        if self.judge(case, outcome, &[]).is_some() {
+        if self.judge(case, outcome, &[], timing).is_some() {
             has_learned |= self.repeat_closest_order(runner, case, outcome)?;
         }
-        self.upheld.insert(finding.clone(), outcome.clone());
-        let has_changed = |(finding, outcome): (&Finding, &Run)| {
-            let judgment = self.judge(case, outcome, &[]);
+        self.upheld
+            .insert(finding.clone(), (outcome.clone(), timing));
+        let has_changed = |(finding, (outcome, timing)): (&Finding, &(Run, Timing))| {
+            let judgment = self.judge(case, outcome, &[], *timing);
             judgment.is_none_or(|judgment| judgment.finding != *finding)
         };
         if self.oracle.iter().all(is_stable) != was_stable

@@ -9,7 +9,7 @@ use std::time::Duration;
 use libtest_mimic::Trial;
 use rowlock_model::verdict::Exploration;
 use rowlock_real::proxy::Proxy;
-use rowlock_real::search::{SearchLimits, SearchOptions};
+use rowlock_real::search::{Expiry, SearchLimits, SearchOptions};
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Case, Scenario, Source};
 use rowlock_testing::needs::needs_supervisor;
@@ -65,6 +65,11 @@ pub(crate) fn trials() -> Vec<Trial> {
             "the_first_switch_to_wal_mode_is_not_raced",
             the_first_switch_to_wal_mode_is_not_raced,
         ),
+        trial(
+            "only_a_comparison_with_the_clock_lets_something_expire",
+            only_a_comparison_with_the_clock_lets_something_expire,
+        ),
+        trial("a_delay_is_no_race", a_delay_is_no_race),
         long(trial("read_locks_that_are_kept_deadlock", || {
             let script = format!("PRAGMA locking_mode = EXCLUSIVE | {CLAIM}");
             expect("DELETE", NEVER_TWICE, &[&*script; 2], LOCKED);
@@ -248,6 +253,39 @@ fn a_lease_expires_only_with_a_delay(journal: &str) {
             expected,
         );
     }
+}
+
+fn only_a_comparison_with_the_clock_lets_something_expire() {
+    let lease = |now: &str, length: &str| {
+        format!(
+            "SELECT unixepoch() | if UPDATE t SET n = {now} + {length} WHERE n < {now} RETURNING n \
+             | INSERT INTO u VALUES (1) | DELETE FROM t"
+        )
+    };
+    let stamps = "INSERT INTO u VALUES (unixepoch()) | INSERT INTO u VALUES (datetime('now'))";
+    for (script, expected) in [
+        (&*lease("unixepoch()", "30"), Expiry::WithinMaxDelay),
+        (&lease("julianday()", "0.01"), Expiry::WithinMaxDelay),
+        (&lease("$last", "30"), Expiry::WithinMaxDelay),
+        (&lease("$last", "7200"), Expiry::BeyondMaxDelay),
+        (stamps, Expiry::NotSeen),
+    ] {
+        let case = parse("DELETE", "", &[script; 2]);
+        let found = with_proxy(&case, |proxy, options| proxy.find_expiry(options));
+        assert_eq!(found.unwrap(), expected, "{script}");
+    }
+}
+
+fn a_delay_is_no_race() {
+    let keys = "guarantees = ['no race']\nbounds = { delays = 1 }";
+    // A job that runs at most once a minute rightly runs twice if an hour passes in between.
+    let claim = "UPDATE t SET n = unixepoch() + 60";
+    let is_due = "WHERE n < unixepoch()";
+    let work = "INSERT INTO u VALUES (unixepoch())";
+    let atomic = format!("if {claim} {is_due} RETURNING n | {work}");
+    expect("DELETE", keys, &[&*atomic; 2], HOLDS);
+    let racy = format!("if SELECT 1 FROM t {is_due} | {claim} | {work}");
+    expect("DELETE", keys, &[&*racy; 2], &["Violated", "Twice"]);
 }
 
 fn a_poller_sees_a_lease_expire_while_its_holder_sleeps(journal: &str) {
