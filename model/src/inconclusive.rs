@@ -1,5 +1,6 @@
 //! The reasons for the verdicts `incomplete` and `vacuous`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -180,6 +181,53 @@ pub enum VacuousReason {
     /// No violation was found, but the property with this name restricts an event that occurred in
     /// no run, so that property was never exercised.
     NoEvent(String),
+    /// The processes tried to write none of the tables that this query reads, and no other property
+    /// shows that they have done their work.
+    Unwritten(Box<QueryCoverage>),
+}
+
+/// What the runs of a check have done to the tables that the query of one property reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryCoverage {
+    /// The name of the property.
+    pub name: String,
+    /// Whether the property is a `sometimes` condition, whose query must return a row in some run.
+    /// The query of any other property must return none.
+    pub is_sometimes: bool,
+    /// The user's tables that the query reads, also through views and functions, in lowercase and
+    /// without a schema. The set is empty if they are unknown.
+    pub tables: BTreeSet<String>,
+    /// Whether a process may have tried to write one of those tables.
+    pub may_be_written: bool,
+    /// Whether processes that do nothing would not satisfy the property. That is so for a
+    /// `sometimes` query that returns no row before they start, and for a query that is checked at
+    /// the end and does return a row before they have done their work.
+    pub needs_work: bool,
+}
+
+impl QueryCoverage {
+    /// Returns whether the query reads tables, and no process has tried to write any of them.
+    pub fn is_unwritten(&self) -> bool {
+        !self.tables.is_empty() && !self.may_be_written
+    }
+
+    /// Says which tables were not written, as in ``no process tried to write `charge` or `refund` ``.
+    pub fn describe_unwritten(&self) -> String {
+        let tables = Vec::from_iter(self.tables.iter().map(|table| format!("`{table}`")));
+        format!("no process tried to write {}", tables.join(" or "))
+    }
+
+    /// Adds the coverage of the same queries in further runs to `all`, which is empty before the
+    /// first run.
+    pub fn merge(all: &mut Vec<QueryCoverage>, further: &[QueryCoverage]) {
+        for (known, query) in all.iter_mut().zip(further) {
+            known.tables.extend(query.tables.iter().cloned());
+            known.may_be_written |= query.may_be_written;
+            known.needs_work |= query.needs_work;
+        }
+        let count = all.len();
+        all.extend(further.iter().skip(count).cloned());
+    }
 }
 
 impl fmt::Display for VacuousReason {
@@ -213,6 +261,16 @@ impl fmt::Display for VacuousReason {
                     f,
                     "`{name}` was never exercised: its event never occurred; if it must not occur, \
                      use `--never-reports` or `at_most = 0`"
+                );
+            }
+            VacuousReason::Unwritten(query) => {
+                return write!(
+                    f,
+                    "`{}` was never exercised: {}, which its query reads; if that is intended, \
+                     show that the work was done, with a `sometimes` condition or with an \
+                     `at_end` query that returns the unfinished work",
+                    query.name,
+                    query.describe_unwritten()
                 );
             }
             VacuousReason::NoRowWritten => {

@@ -25,6 +25,7 @@
 //! * [`call_stack`] is the place in a program from which it sent a statement.
 //! * [`cause`] says why a run violates its property, and [`observed`] what a real server has shown of it.
 //! * [`rewrite`] decides how statements are changed in order to try a fix.
+//! * [`definition`] describes the views, routines, triggers and foreign keys of a database.
 //! * [`inspection`] describes the rows and locks of a server for display.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
@@ -43,6 +44,7 @@ pub mod call_stack;
 pub mod cause;
 pub mod client_action;
 pub mod comparisons;
+pub mod definition;
 pub mod dialect;
 pub mod error;
 pub mod finding;

@@ -11,6 +11,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::inconclusive::QueryCoverage;
+
 use crate::scope::{counted, duration_text};
 
 /// The default number of episodes (random batches of jobs and faults) with which a worker that
@@ -51,10 +53,14 @@ pub struct LiveCounts {
     pub jobs: u64,
     /// The number of events and calls to services that show work on a job.
     pub events: u64,
-    /// The names of the properties that were exercised. A property is exercised once an event that
-    /// it counts has occurred, or a worker has committed an insert into a table that its query
-    /// reads.
+    /// The names of the properties for which an event that they count has occurred.
     pub counted: BTreeSet<String>,
+    /// For each property that is a query, what the workers have done to the tables that it reads.
+    pub queries: Vec<QueryCoverage>,
+    /// Whether a worker has committed changes after the arrival of a job, in a transaction that tried
+    /// to write a table which the query of a `never` property reads. This shows that a job was
+    /// handled.
+    pub has_checked_commit: bool,
     /// The number of episodes (random batches of jobs and faults) in which the conditions that must
     /// be true at the end, such as "no job is pending", were false at first and became true later.
     /// This shows that the workers have really done work.
@@ -107,6 +113,8 @@ impl LiveCounts {
         self.jobs += other.jobs;
         self.events += other.events;
         self.counted.extend(other.counted.iter().cloned());
+        QueryCoverage::merge(&mut self.queries, &other.queries);
+        self.has_checked_commit |= other.has_checked_commit;
         self.completions += other.completions;
         self.overlaps += other.overlaps;
         self.crashes.add(other.crashes);

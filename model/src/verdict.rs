@@ -276,12 +276,13 @@ impl From<Violation> for Verdict {
 }
 
 impl Verdict {
-    /// Returns whether the verdict is `holds`, or is `vacuous` only because a property restricts an
-    /// event that never occurred.
+    /// Returns whether the verdict is `holds`, or is `vacuous` only because a property restricts
+    /// something that never occurred: an event, or a write to the tables of its query.
     pub fn holds_or_lacks_event(&self) -> bool {
         matches!(
             self,
-            Verdict::Holds | Verdict::Vacuous(VacuousReason::NoEvent(_))
+            Verdict::Holds
+                | Verdict::Vacuous(VacuousReason::NoEvent(_) | VacuousReason::Unwritten(_))
         )
     }
 

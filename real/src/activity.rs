@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::inconclusive::{RejectedStep, is_rejection};
+use rowlock_model::inconclusive::{QueryCoverage, RejectedStep, is_rejection};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_scenarios::scenario::{Process, Step};
@@ -36,6 +36,8 @@ pub(crate) struct Activity {
     /// property that allows at most one email to be sent has been tested only if some run has sent
     /// one.
     pub(crate) exercised: BTreeSet<usize>,
+    /// For each property that is a query, what the processes have done to the tables that it reads.
+    pub(crate) queries: Vec<QueryCoverage>,
     /// Describes the first statement that could race with another process in the middle of its
     /// execution, such as an `INSERT ... SELECT` outside a transaction. A real server runs each
     /// statement as a whole, so the search cannot explore such a race.
@@ -68,6 +70,7 @@ impl Activity {
         self.accepted.extend(later.accepted);
         self.occurred.extend(later.occurred);
         self.exercised.extend(later.exercised);
+        QueryCoverage::merge(&mut self.queries, &later.queries);
         self.inner_race = self.inner_race.take().or(later.inner_race);
         self.gap = self.gap.take().or(later.gap);
         self.last_errors.extend(later.last_errors);
@@ -164,6 +167,7 @@ mod tests {
             accepted: [(process, name.into())].into(),
             occurred: [name.into()].into(),
             exercised: [process].into(),
+            queries: vec![QueryCoverage::default()],
             inner_race: Some(name.into()),
             gap: Some(Leftover::new(LeftoverKind::Uncontrolled, name)),
             errors: [(name.into(), error.class)].into(),

@@ -222,6 +222,8 @@ fn check(server: BoxedEngine, known: &[&KnownDifference], (name, setup, processe
             "a limit in a property",
             "SELECT id FROM job LIMIT 1 OFFSET 99",
         )
+        // Some cases only read `job`, which is vacuous without other evidence of their work.
+        .sometimes("a visit", "SELECT n FROM visit")
         .allow_no_contention()
         .granularity(Granularity::Statement)
         .plans(PlanMode::Default);

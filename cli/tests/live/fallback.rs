@@ -41,7 +41,22 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         long(trial("imports_from_mariadb", Dialect::MariaDb, || {
             imports_from("mariadb")
         })),
+        long(on_postgres("finds_unwritten_tables_on_postgres", || {
+            finds_unwritten_tables("postgres")
+        })),
+        long(trial(
+            "finds_unwritten_tables_on_mysql",
+            Dialect::MySql,
+            || finds_unwritten_tables("mysql"),
+        )),
     ]
+}
+
+/// The catalog of a server leads to the same tables as that of its simulator, so every case has the
+/// verdict that the file expects.
+fn finds_unwritten_tables(database: &str) -> TestResult {
+    let text = include_str!("../search_modes/unwritten.toml");
+    check(&[text.to_owned()], &["--on", database], 0).map(drop)
 }
 
 /// Returns a scenario in which two sessions run `read`, and insert a row if it returns none.
@@ -156,9 +171,11 @@ fn obeys_forced_policies() -> TestResult {
     ];
     let (cases, errors) = check(&scenarios, &[], 1)?;
     assert_case(&cases[0], "violated", "notes", "policy own on doc");
+    // The owner sees the row that the policy would hide, so no process tries to insert another.
+    assert_case(&cases[1], "vacuous", "detail", "tried to write `doc`");
     assert_case(
         &cases[1],
-        "holds",
+        "vacuous",
         "notes",
         "row-level security of doc does not apply",
     );

@@ -67,6 +67,7 @@ mod setup;
 mod shift;
 mod stale;
 mod summary;
+mod table_accesses;
 pub mod tokens;
 mod turns;
 mod vacuity;
@@ -90,8 +91,9 @@ pub use serial::SerialOutcomes;
 pub use setup::setup_error;
 pub use stale::{Access, Client};
 pub use summary::{Exchange, StatementSummary};
+pub use table_accesses::TableAccesses;
 pub use turns::{Departure, KnownTurn, TurnPosition, TurnResult, describe_unwritten};
-pub use vacuity::{SearchFacts, vacuity};
+pub use vacuity::{PropertyFacts, SearchFacts, vacuity};
 
 /// The committed rows of a table, in any order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

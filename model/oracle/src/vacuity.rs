@@ -1,7 +1,8 @@
 //! Decides whether a search that has found no violation is *vacuous*, which means that it has not
 //! really tested anything. For example, no two processes ever touched the same row.
 
-use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::inconclusive::{QueryCoverage, VacuousReason};
+use rowlock_model::note::Note;
 
 /// What the runs of a finished search have exercised, from which [`vacuity`] decides whether the
 /// search has tested anything. The default value gives no reason to doubt that it has.
@@ -30,6 +31,70 @@ pub struct SearchFacts {
     pub has_sent_write: bool,
     /// Whether a row may have been written, also by a function or a trigger.
     pub may_have_written: bool,
+    /// What the runs have done to the subjects of the user's properties.
+    pub properties: PropertyFacts,
+}
+
+/// The evidence that a check without a violation has reached the subjects of the user's properties.
+///
+/// A query that must return no row proves nothing if the processes try to write none of the tables
+/// that it reads, since they may have failed before their work. But a correct program may never write
+/// such a table, for example one of failed jobs. That is accepted if another property *shows that
+/// the work was done*, which means that the check would not pass with processes that do nothing:
+///
+/// - an event that a property counts or requires has occurred;
+/// - a `sometimes` query returned no row at first, and did later;
+/// - a query that is checked at the end returned a row at first, and did not at the end.
+///
+/// Another query that must never return a row shows nothing, even if its tables were written. The
+/// write may only have recorded a failure.
+#[derive(Clone, Debug, Default)]
+pub struct PropertyFacts {
+    /// The properties that are queries.
+    pub queries: Vec<QueryCoverage>,
+    /// The names of the properties whose event has occurred.
+    pub events: Vec<String>,
+}
+
+impl PropertyFacts {
+    /// Iterates over the queries that must return no row, and whose tables no process has tried to
+    /// write.
+    pub fn unwritten(&self) -> impl Iterator<Item = &QueryCoverage> {
+        let queries = self.queries.iter();
+        queries.filter(|query| !query.is_sometimes && query.is_unwritten())
+    }
+
+    /// Returns the name of a property that shows that the work was done.
+    fn witness(&self) -> Option<&String> {
+        let mut queries = self.queries.iter();
+        let query = queries.find(|query| query.needs_work && !query.is_unwritten());
+        query.map(|query| &query.name).or(self.events.first())
+    }
+
+    /// Returns the reason for the verdict `vacuous` if some query was not exercised, and no property
+    /// shows that the work was done.
+    pub fn vacuity(&self) -> Option<VacuousReason> {
+        let query = self.unwritten().next()?;
+        let reason = VacuousReason::Unwritten(Box::new(query.clone()));
+        self.witness().is_none().then_some(reason)
+    }
+
+    /// Returns a note for each query that passes only because another property shows that the work
+    /// was done.
+    pub fn notes(&self) -> Vec<Note> {
+        let Some(witness) = self.witness() else {
+            return Vec::new();
+        };
+        let note = |query: &QueryCoverage| {
+            Note::coverage(format!(
+                "{}, which the query of `{}` reads; that is accepted because `{witness}` shows that \
+                 the work was done",
+                query.describe_unwritten(),
+                query.name
+            ))
+        };
+        self.unwritten().map(note).collect()
+    }
 }
 
 /// Returns the reason why a search that found no violation did not really test the code, for
@@ -57,12 +122,68 @@ pub fn vacuity(facts: SearchFacts) -> Option<VacuousReason> {
     if facts.needs_contention && !facts.may_have_contention {
         return Some(VacuousReason::NoContention);
     }
-    (facts.has_sent_write && !facts.may_have_written).then_some(VacuousReason::NoRowWritten)
+    if facts.has_sent_write && !facts.may_have_written {
+        return Some(VacuousReason::NoRowWritten);
+    }
+    facts.properties.vacuity()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns a query of the table `name` that must return no row.
+    fn query(name: &str, may_be_written: bool) -> QueryCoverage {
+        QueryCoverage {
+            name: name.to_owned(),
+            tables: [name.to_owned()].into(),
+            may_be_written,
+            ..QueryCoverage::default()
+        }
+    }
+
+    fn with_queries(queries: &[QueryCoverage]) -> PropertyFacts {
+        PropertyFacts {
+            queries: queries.to_vec(),
+            events: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_property_that_idle_processes_would_fail_excuses_an_unwritten_table() {
+        let other = |is_sometimes, needs_work, may_be_written| QueryCoverage {
+            is_sometimes,
+            needs_work,
+            ..query("job", may_be_written)
+        };
+        for (other, is_excused) in [
+            (other(true, true, true), true),
+            (other(false, true, true), true),
+            (other(true, false, true), false),
+            (other(false, false, true), false),
+            // Only the clock has made this condition true.
+            (other(true, true, false), false),
+        ] {
+            let facts = with_queries(&[query("failed", false), other]);
+            assert_eq!(facts.vacuity().is_none(), is_excused, "{facts:?}");
+            assert_eq!(facts.notes().len(), usize::from(is_excused), "{facts:?}");
+        }
+        let mut facts = with_queries(&[query("failed", false)]);
+        facts.events.push("mail".to_owned());
+        assert_eq!(facts.vacuity(), None);
+        assert!(facts.notes()[0].to_string().contains("`mail` shows"));
+    }
+
+    #[test]
+    fn a_query_without_a_table_and_a_condition_need_no_write() {
+        let condition = QueryCoverage {
+            is_sometimes: true,
+            ..query("lease", false)
+        };
+        let facts = with_queries(&[QueryCoverage::default(), condition]);
+        assert_eq!(facts.vacuity(), None);
+        assert_eq!(facts.notes(), []);
+    }
 
     #[test]
     fn each_reason_is_reported_once_the_earlier_ones_are_removed() {
@@ -78,9 +199,11 @@ mod tests {
             active_processes: Some(1),
             has_sent_write: true,
             may_have_written: false,
+            properties: with_queries(&[query("charge", false)]),
         };
+        let unwritten = VacuousReason::Unwritten(Box::new(query("charge", false)));
         type Remedy = fn(&mut SearchFacts);
-        let table: [(VacuousReason, Remedy); 8] = [
+        let table: [(VacuousReason, Remedy); 9] = [
             (VacuousReason::NotExercised("a step".into()), |facts| {
                 facts.unexercised = None
             }),
@@ -100,6 +223,9 @@ mod tests {
             }),
             (VacuousReason::NoRowWritten, |facts| {
                 facts.may_have_written = true
+            }),
+            (unwritten, |facts| {
+                facts.properties.queries[0].may_be_written = true
             }),
         ];
         for (reason, remedy) in table {

@@ -31,6 +31,21 @@ pub struct TableName {
 }
 
 impl TableName {
+    /// Creates a name from its unquoted parts, which are [normalized](fold).
+    pub fn new(schema: Option<&str>, name: &str) -> TableName {
+        TableName {
+            schema: schema.map(fold),
+            name: fold(name),
+        }
+    }
+
+    /// Returns whether the two names can refer to the same object. The search path is not known, so
+    /// schemas are compared only if both names have one.
+    pub fn may_equal(&self, other: &TableName) -> bool {
+        let mut schemas = self.schema.iter().zip(&other.schema);
+        self.name == other.name && schemas.all(|(ours, theirs)| ours == theirs)
+    }
+
     /// Returns whether this name can refer to `table`, which is an unquoted `name` or
     /// `schema.name`. The search path is not known, so schemas are compared only if both sides have
     /// one.

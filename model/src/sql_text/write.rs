@@ -98,7 +98,10 @@ impl Statement<'_> {
         }
     }
 
-    fn targets(&self, command: usize, verb: Verb) -> Vec<TableName> {
+    /// Returns the tables that are written by the command whose keyword is at the position `command`.
+    /// `verb` is the kind of that command. It may begin anywhere in the statement, as the `INSERT` in
+    /// `IF found THEN INSERT INTO log ...` does.
+    pub fn targets(&self, command: usize, verb: Verb) -> Vec<TableName> {
         let first = self.target_position(command);
         let is_mysql = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
         let positions = match verb {

@@ -203,7 +203,8 @@ impl Backend for Simulator<'_> {
             | Verdict::Vacuous(
                 VacuousReason::NoContention
                 | VacuousReason::NoRowWritten
-                | VacuousReason::NoEvent(_),
+                | VacuousReason::NoEvent(_)
+                | VacuousReason::Unwritten(_),
             ) => match departure {
                 Some((Departure::NoWrite, reason)) if violations.is_empty() => {
                     return Ok(self.give_up(reason));

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Outcome, Value};
@@ -252,9 +251,10 @@ impl<'t> Trier<'t> {
             return Err(Rejection::Violated(Box::new(violation.clone())));
         }
         match found.verdict {
-            // `NoEvent` means that an event which a property counts never occurred. That is
-            // acceptable here, because the event may have occurred only as a result of the race.
-            Verdict::Holds | Verdict::Vacuous(VacuousReason::NoEvent(_)) => {
+            // An event that a property counts, or a write to the tables of its query, may never
+            // occur. That is acceptable here, because it may have occurred only as a result of the
+            // race.
+            _ if found.verdict.holds_or_lacks_event() => {
                 if !self.has_enough_delays(&found) {
                     return Err(Rejection::CutShort);
                 }

@@ -21,6 +21,7 @@ use rowlock_model::program::Supervision;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Counts, Exploration, SqlOwner, Verdict};
 use rowlock_model::{ErrorClass, Guarantee, Session};
+use rowlock_oracle::PropertyFacts;
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{
@@ -427,6 +428,9 @@ pub(super) fn combine(
         let (verdict, advice) = judge(case, options, &live);
         found.verdict = verdict;
         notes.extend(advice);
+        if found.verdict.is_clean_sample() {
+            notes.extend(property_facts(case, &live).notes());
+        }
     }
     if found.verdict.violation().is_none() {
         if let Some(scope) = &mut found.scope.live {
@@ -468,6 +472,14 @@ fn shared_minimum(case: &Case) -> Option<Note> {
     )))
 }
 
+/// Returns the evidence that random episodes have reached the subjects of the user's properties.
+fn property_facts(case: &Case, live: &LiveCounts) -> PropertyFacts {
+    PropertyFacts {
+        queries: live.queries.clone(),
+        events: case.needed_events(),
+    }
+}
+
 /// Returns the verdict for random episodes that found no violation. It is `vacuous` if they did not
 /// exercise what they were meant to check, for example because no job was handled. Advice on how to
 /// change that is returned too, if there is any.
@@ -499,6 +511,7 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
     }
     if live.events == 0
         && live.completions == 0
+        && !live.has_checked_commit
         && live.counted.is_empty()
         && live.occurred.is_empty()
     {
@@ -508,6 +521,9 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         );
         let verdict = unexercised("nothing shows that a job was handled");
         return (verdict, Some(Note::hint(advice)));
+    }
+    if let Some(reason) = property_facts(case, live).vacuity() {
+        return (Verdict::Vacuous(reason), None);
     }
     let bounds = &case.bounds;
     let reason = if case.needs_contention && case.processes.len() > 1 && live.overlaps == 0 {

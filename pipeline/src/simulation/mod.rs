@@ -238,7 +238,9 @@ fn check_on(
         Err(error) => return diagnose_error(scenario, case, &error),
     };
     complete_scope(&mut exploration, case);
-    if exploration.verdict_without_violations() == Verdict::Holds
+    if exploration
+        .verdict_without_violations()
+        .holds_or_lacks_event()
         && let Some(reason) = record.borrow().unexercised_property(case)
     {
         let violations = exploration.take_violations();

@@ -281,10 +281,11 @@ impl Execution<'_> {
                     }
                     let is_on_sqlite = self.file.is_some();
                     // On SQLite, no statement passes through the proxy. The check for races needs
-                    // to know which statements have matched a row, and only the logger of call
-                    // stacks reports that.
-                    let is_judged = case.guarantees.contains(&Guarantee::NoRace);
-                    if self.policy.logs_stacks || (is_on_sqlite && is_judged) {
+                    // to know which statements have matched a row, and a property's query needs an
+                    // attempt to write its tables. Only the logger of call stacks reports those.
+                    let needs_statements = case.guarantees.contains(&Guarantee::NoRace)
+                        || case.queries().next().is_some();
+                    if self.policy.logs_stacks || (is_on_sqlite && needs_statements) {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {

@@ -241,6 +241,26 @@ impl Case {
         Some(VacuousReason::NoEvent(property.name.to_string()))
     }
 
+    /// Iterates over the properties that are queries on the committed state, each with its SQL.
+    pub fn queries(&self) -> impl Iterator<Item = (&Property, &str)> {
+        self.properties
+            .iter()
+            .filter_map(|property| match &property.test {
+                Test::Sql(sql) => Some((property, &*sql.text)),
+                Test::Event(_) => None,
+            })
+    }
+
+    /// Returns the names of the properties whose event must occur in some run for a check to pass.
+    pub fn needed_events(&self) -> Vec<String> {
+        let is_needed = |property: &&Property| {
+            property.counts_events()
+                || (property.when == When::Sometimes && matches!(property.test, Test::Event(_)))
+        };
+        let needed = self.properties.iter().filter(is_needed);
+        needed.map(|property| property.name.to_string()).collect()
+    }
+
     /// Returns whether it has programs that run their own SQLite, which no simulator can replace.
     pub fn has_programs_on_sqlite(&self) -> bool {
         self.database == Dialect::Sqlite && self.has_programs()

@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
@@ -457,6 +458,10 @@ pub trait Audit {
     /// Returns the committed user tables in a fixed order, by names that are valid in a query.
     /// Temporary tables are excluded.
     fn tables(&self) -> Vec<String>;
+
+    /// Lists the committed tables, views, routines, triggers and foreign keys. Objects that are not
+    /// modeled may be missing, since a statement that depends on one is unsupported.
+    fn definitions(&self) -> Vec<Definition>;
 
     /// Returns a select list for one of the [`tables`](Self::tables). It omits the columns that are
     /// not modeled, which no checked statement can read or write.

@@ -558,6 +558,7 @@ impl Explorer {
             left_asleep: vec![false; self.specs.len()],
             left_to_server_timer: false,
             outcome_query: None,
+            evidence_notes: Vec::new(),
         };
         checks.prepare(&mut self.db);
         let needs_deadlines = self.bounds.clock > 0 || scope.has_programs;

@@ -28,6 +28,7 @@ use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -620,6 +621,10 @@ impl Audit for Toy {
     }
 
     fn pool_held_resources(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
         Vec::new()
     }
 

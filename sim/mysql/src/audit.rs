@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{StatementId, query_committed};
 use rowlock_engine::dataflow::ResultUse;
+use rowlock_model::definition::{Definition, WriteKinds};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::sql_text::TableName;
 use rowlock_model::{DbError, Row, TransactionStatus, Value};
 
 use crate::MySql;
@@ -74,5 +76,38 @@ impl MySql {
             .filter(|shape| !shape.table.temporary)
             .map(|shape| quoted(&shape.table.name))
             .collect()
+    }
+
+    /// Implements [`Audit::definitions`](rowlock_engine::database::Audit::definitions).
+    pub(super) fn list_definitions(&self) -> Vec<Definition> {
+        let name_of = |stored_name: &str| match stored_name.split_once('.') {
+            Some((database, name)) => TableName::new(Some(database), name),
+            None => TableName::new(None, stored_name),
+        };
+        let schema = self.store.schema();
+        let mut definitions = Vec::new();
+        for layout in schema.tables_by_name() {
+            definitions.push(Definition::Table(name_of(&layout.table.name)));
+            definitions.extend(layout.table.key_definitions(name_of));
+        }
+        definitions.extend(schema.views().map(|view| Definition::View {
+            name: name_of(&view.name),
+            query: Some(Arc::clone(&view.query)),
+        }));
+        for program in schema.programs().map(|stored| &stored.program) {
+            let body = Some(Arc::clone(&program.code.body));
+            definitions.push(match program.table.as_ref().zip(program.timing()) {
+                Some((table, timing)) => Definition::Trigger {
+                    table: name_of(table),
+                    events: WriteKinds::from_keywords(timing.event.name()),
+                    code: body,
+                },
+                None => Definition::Routine {
+                    name: name_of(&program.name),
+                    body,
+                },
+            });
+        }
+        definitions
     }
 }

@@ -16,6 +16,7 @@ use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol};
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint, PointKind, PreemptionPoint};
@@ -905,6 +906,10 @@ impl Audit for MySql {
 
     fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        self.list_definitions()
     }
 
     fn tables(&self) -> Vec<String> {

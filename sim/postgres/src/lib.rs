@@ -23,6 +23,7 @@
 
 mod audit;
 mod database;
+mod definitions;
 mod difference;
 mod errors;
 mod exec;

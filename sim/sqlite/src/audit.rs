@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::StatementId;
+use rowlock_model::definition::Definition;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::sql_text::TableName;
 
 use crate::Sqlite;
 use crate::session::Lock;
@@ -46,5 +48,32 @@ impl Sqlite {
             .filter(|table| !table.temporary)
             .map(|table| format!("\"{}\"", table.name.replace('"', "\"\"")))
             .collect()
+    }
+
+    /// Implements [`Audit::definitions`](rowlock_engine::database::Audit::definitions).
+    pub(super) fn list_definitions(&self) -> Vec<Definition> {
+        let schema = &self.file().image.schema;
+        let objects = schema.entries.iter().filter_map(|entry| {
+            Definition::from_sqlite_schema(entry.kind, &entry.table, entry.sql.as_deref()?)
+        });
+        let mut definitions = Vec::from_iter(objects);
+        for table in schema.tables.values() {
+            let mut keys = table.key_definitions(|name| TableName::new(None, name));
+            for key in &mut keys {
+                // A foreign key that names no columns references the primary key.
+                if let Definition::ForeignKey {
+                    parent,
+                    parent_columns,
+                    ..
+                } = key
+                    && parent_columns.is_empty()
+                    && let Some(parent) = schema.table(&parent.name)
+                {
+                    parent_columns.extend(parent.primary_key_names().into_iter().map(Arc::from));
+                }
+            }
+            definitions.append(&mut keys);
+        }
+        definitions
     }
 }

@@ -14,6 +14,7 @@ use rowlock_engine::protocol::Protocol;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_engine::{interrupt, stack};
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint, PointKind, PreemptionPoint};
@@ -519,6 +520,10 @@ impl Audit for Sqlite {
 
     fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        self.list_definitions()
     }
 
     fn tables(&self) -> Vec<String> {

@@ -15,6 +15,7 @@ use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
+use rowlock_model::definition::Definition;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
@@ -203,6 +204,10 @@ impl Audit for Registers {
     }
 
     fn pool_held_resources(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
         Vec::new()
     }
 

@@ -4,6 +4,7 @@ mod accesses;
 pub(super) mod checks;
 pub(super) mod commits;
 mod concurrent;
+mod coverage;
 mod lazy;
 mod outcome;
 pub(super) mod probe;
@@ -24,6 +25,7 @@ use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 
 use self::checks::Checks;
+use self::coverage::{InitialState, WriteLog};
 use self::lazy::InitialRows;
 use super::memory::MemoryWatch;
 use super::options::RecordedTest;
@@ -70,6 +72,9 @@ pub(super) struct ServerRunner<'a> {
     may_have_written: bool,
     /// The number of serial runs since the search has last started over.
     serial_runs: u64,
+    /// What the queries of the properties depend on. It is read in the first concurrent run, if the
+    /// case has such a query.
+    initial_state: Option<InitialState>,
 }
 
 impl<'a> ServerRunner<'a> {
@@ -100,6 +105,7 @@ impl<'a> ServerRunner<'a> {
             longest_run: 0,
             may_have_written: false,
             serial_runs: 0,
+            initial_state: None,
         };
         runner.start_over();
         runner
@@ -110,6 +116,7 @@ impl<'a> ServerRunner<'a> {
     fn start_over(&mut self) {
         self.histories = Histories::default();
         self.serial_runs = 0;
+        self.initial_state = None;
         self.watch.iter_mut().for_each(MemoryWatch::forget_runs);
         if let Some(test) = self.test {
             self.rows = InitialRows::new(&test.rows, &test.lazy_tables);
@@ -211,10 +218,17 @@ impl Runner for ServerRunner<'_> {
         let may_have_written = self.may_have_written;
         let mut policy = self.policy.clone();
         let inspect = self.inspect.clone();
+        let mut initial_state = self.initial_state.take();
         self.histories.reuse = self.test.map_or(Reuse::Agreed, |_| Reuse::Always);
         let result = self.execute(policy.clone(), plan.processes, interrupt, |run, watch| {
             if let Some(analysis) = run.database.analysis().filter(|_| plan.is_traced) {
                 run.start_tracing(analysis, case.database);
+            }
+            initial_state = initial_state
+                .take()
+                .or_else(|| InitialState::read(run, case));
+            if initial_state.is_some() {
+                run.listeners.attach(WriteLog::default());
             }
             let mut checks = Checks::new(case, None, plan.oracle, run)?;
             // A function or a trigger can write although no reply says so.
@@ -227,6 +241,9 @@ impl Runner for ServerRunner<'_> {
             run.check_assumptions(case, watch)?;
             if !run.activity.may_have_written {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();
+            }
+            if let Some(initial_state) = &initial_state {
+                run.activity.queries = initial_state.coverage(run, case);
             }
             if plan.may_report(&record) {
                 // Check that the database server is still alive. Losing it makes the programs fail
@@ -248,6 +265,7 @@ impl Runner for ServerRunner<'_> {
             Ok((record, tracer))
         });
         self.policy = policy;
+        self.initial_state = initial_state;
         let (mut record, tracer) = result?;
         if let Some(tracer) = tracer
             && self.database.restore(case, interrupt).is_ok()

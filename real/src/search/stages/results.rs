@@ -142,6 +142,7 @@ impl<'a> StageResults<'a> {
                     VacuousReason::NoContention
                         | VacuousReason::NoRowWritten
                         | VacuousReason::NoEvent(_)
+                        | VacuousReason::Unwritten(_)
                 )
         );
         if is_about_all_orders && self.findings.has_unreproduced {
@@ -184,6 +185,11 @@ impl<'a> StageResults<'a> {
             let remarks = self.serial.oracle.iter().flat_map(Oracle::blind_spots);
             let remarks = remarks.chain(case.autocommit_note());
             exploration.notes.extend(remarks.map(Note::coverage));
+            if exploration.verdict == Verdict::Holds {
+                exploration
+                    .notes
+                    .extend(self.search.property_facts().notes());
+            }
             let mut errors = self.search.activity.errors.values();
             if found.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {
                 exploration.notes.push(Note::coverage(DEADLOCK_NOTE));

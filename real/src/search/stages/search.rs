@@ -15,7 +15,7 @@ use rowlock_model::ErrorClass;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::verdict::{Counts, Verdict};
-use rowlock_oracle::{Judgment, SearchFacts, vacuity};
+use rowlock_oracle::{Judgment, PropertyFacts, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
 
 use super::counterexample::Counterexample;
@@ -396,6 +396,15 @@ impl<'a> Search<'a> {
             active_processes: Some(activity.active.len()),
             has_sent_write: activity.has_sent_write,
             may_have_written: activity.may_have_written,
+            properties: self.property_facts(),
+        }
+    }
+
+    /// Returns the evidence that the runs have reached the subjects of the user's properties.
+    pub(super) fn property_facts(&self) -> PropertyFacts {
+        PropertyFacts {
+            queries: self.activity.queries.clone(),
+            events: self.options.case.needed_events(),
         }
     }
 }

@@ -18,6 +18,7 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
@@ -641,6 +642,10 @@ impl<D: Poolable> Audit for Pooler<D> {
         let free = self.free_backends().into_iter().map(session);
         free.flat_map(|inner| self.db.held_resources(inner))
             .collect()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        self.db.definitions()
     }
 
     fn tables(&self) -> Vec<String> {

@@ -104,6 +104,9 @@ impl ActiveExploration {
                 let hints = notes.filter(|note| note.kind == NoteKind::Hint);
                 return hints.chain(self.false_alarm_notes()).collect();
             }
+            Verdict::Incomplete(_) if verdict.is_clean_sample() => {
+                return [self.checks.evidence_notes.clone(), self.reduction_notes()].concat();
+            }
             Verdict::Incomplete(_) => return self.reduction_notes(),
             _ => return Vec::new(),
         }
@@ -111,6 +114,9 @@ impl ActiveExploration {
         let all = self.coverage();
         let has_slept = all.iter().any(Coverage::has_slept);
         let mut notes = Vec::new();
+        if *verdict == Verdict::Holds {
+            notes.clone_from(&self.checks.evidence_notes);
+        }
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
             let unexercised = coverage
                 .error_notes(dialect)

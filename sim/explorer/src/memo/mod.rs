@@ -28,6 +28,7 @@ use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -308,6 +309,10 @@ impl Audit for Memoized {
 
     fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        self.0.borrow_mut().catch_up().definitions()
     }
 
     fn tables(&self) -> Vec<String> {

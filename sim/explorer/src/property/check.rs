@@ -4,6 +4,7 @@
 use rowlock_engine::database::{BoxedEngine, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::note::Note;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Property, Row, Value};
 
@@ -65,6 +66,9 @@ pub(crate) struct PropertyChecker {
     /// The query that defines the outcome of a run when outcomes are collected, if there is one.
     /// Two terminal states count as equal when it has the same result in both.
     pub(crate) outcome_query: Option<StatementId>,
+    /// The notes on the queries that pass only because another property shows that the work was
+    /// done. They are set when a search ends without a violation.
+    pub(crate) evidence_notes: Vec<Note>,
 }
 
 impl PropertyChecker {

@@ -460,6 +460,7 @@ impl GlobalState {
             learned: Learned::default(),
             findings: Findings {
                 occurred: vec![false; monitors.len()],
+                has_counted: vec![false; monitors.len()],
                 ..Findings::default()
             },
             step_checks,

@@ -101,6 +101,8 @@ pub(crate) struct Findings {
     /// For each monitor, whether it has returned `MonitorResult::Happened`, which means that the
     /// event that must occur in some run has occurred.
     pub(crate) occurred: Vec<bool>,
+    /// For each monitor, whether an event has changed its state.
+    pub(crate) has_counted: Vec<bool>,
 }
 
 impl Findings {
@@ -124,6 +126,7 @@ impl Findings {
             has_timed_out_script,
             has_exhausted_pool,
             occurred,
+            has_counted,
         } = self;
         [
             has_contention,
@@ -144,6 +147,7 @@ impl Findings {
         ]
         .into_iter()
         .chain(occurred)
+        .chain(has_counted)
     }
 }
 

@@ -157,6 +157,7 @@ impl GlobalState {
             if let Some(sql) = stopped {
                 interrupt::attribute(|| describe_query(self.monitors[at].name(), &sql));
             }
+            self.findings.has_counted[at] |= after != state;
             self.set_monitor(at, after);
             self.handle_monitor_result(at, result)?;
         }

@@ -7,6 +7,7 @@ use rowlock_engine::database::{Audit, StatementId, query_committed};
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
@@ -24,6 +25,10 @@ impl Audit for Postgres {
 
     fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        self.list_definitions()
     }
 
     fn tables(&self) -> Vec<String> {

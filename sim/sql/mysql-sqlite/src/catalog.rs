@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
+use rowlock_model::definition::{Definition, KeyAction};
+use rowlock_model::sql_text::TableName;
 
 use crate::plan::expr::Expr;
 use crate::plan::program::{Locals, Program};
@@ -93,6 +95,24 @@ impl Table {
                 .is_some_and(|n| n.eq_ignore_ascii_case(name))
         };
         self.checks.iter().position(same)
+    }
+
+    /// Describes the foreign keys in which this table is the child. `name_of` converts the stored name
+    /// of a table.
+    pub fn key_definitions(&self, name_of: fn(&str) -> TableName) -> Vec<Definition> {
+        let action = |action: ReferentialAction| match action {
+            ReferentialAction::NoAction | ReferentialAction::Restrict => KeyAction::Check,
+            ReferentialAction::Cascade => KeyAction::Cascade,
+            ReferentialAction::SetNull | ReferentialAction::SetDefault => KeyAction::Set,
+        };
+        let definitions = self.foreign_keys.iter().map(|key| Definition::ForeignKey {
+            child: name_of(&self.name),
+            parent: name_of(&key.parent),
+            parent_columns: key.parent_columns.clone(),
+            on_update: action(key.on_update),
+            on_delete: action(key.on_delete),
+        });
+        definitions.collect()
     }
 
     /// Returns the position of the `AUTO_INCREMENT` column.

@@ -59,6 +59,20 @@ fn is_among(word: &str, list: &str) -> bool {
     list.split_ascii_whitespace().any(|other| other == word)
 }
 
+/// Returns whether PostgreSQL's function with this name uses no state that sessions share, although it
+/// is not declared immutable.
+pub(in crate::search) fn is_private_function(name: &str) -> bool {
+    is_among(name, PRIVATE_FUNCTIONS)
+}
+
+/// Removes the marks of strings and comments from a definition in MySQL's catalog, so that their
+/// contents count as code. The catalog drops the escapes in strings, so it is not certain where they
+/// end, or whether a comment starts.
+pub(in crate::search) fn without_mysql_quotes(text: &str) -> String {
+    let text = text.replace(['\'', '"', '#'], " ");
+    text.replace("/*", " ").replace("--", " ")
+}
+
 fn mentions(tokens: &[Token], list: &str) -> bool {
     tokens
         .iter()
@@ -216,11 +230,8 @@ impl Catalog {
     fn add(&mut self, kind: &str, name: Arc<str>, text: &str) {
         let tokens = match self.dialect {
             Dialect::Postgres | Dialect::Sqlite => tokenize(text, self.dialect),
-            // The catalog drops the escapes in strings, so it is not certain where they end, or
-            // whether a comment starts.
             Dialect::MySql | Dialect::MariaDb => {
-                let text = text.replace(['\'', '"', '#'], " ");
-                tokenize(&text.replace("/*", " ").replace("--", " "), self.dialect)
+                tokenize(&without_mysql_quotes(text), self.dialect)
             }
         };
         let entry = self.entries.entry(Arc::clone(&name)).or_default();
@@ -466,7 +477,7 @@ impl Catalog {
                 self.add_sequence(&tokens[at + 2..], effects);
             } else if !self.is_postgres() {
                 effects.footprint.is_global |= is_among(&name, OPAQUE_ON_MYSQL);
-            } else if is_call && !is_among(&name, PRIVATE_FUNCTIONS) {
+            } else if is_call && !is_private_function(&name) {
                 let entry = self.entries.get(&*name);
                 effects.footprint.is_global |= entry.is_some_and(|entry| entry.is_opaque_call);
             }

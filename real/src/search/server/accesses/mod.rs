@@ -10,4 +10,5 @@ mod filter;
 mod roles;
 mod tracker;
 
+pub(super) use catalog::{is_private_function, without_mysql_quotes};
 pub(super) use tracker::{Analysis, Tracker};

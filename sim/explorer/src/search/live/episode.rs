@@ -13,15 +13,15 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Property};
 
 use super::evidence::{Evidence, REPETITIONS_MAX};
-use super::inserts::InsertTracker;
 use super::places::{self, Place};
 use super::plan::{
     Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
+use super::statements::Statements;
 use super::submission::{Recovery, Submission};
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
-use crate::property::check::{PropertyChecker, PropertyKind};
+use crate::property::check::PropertyChecker;
 use crate::runtime::{EmittedEvent, PRODUCER_FAILURE_EVENT, RESTART_EVENT};
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
@@ -131,7 +131,6 @@ pub(super) struct Deployment {
     /// wait for. It is `None` if no timer was left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
-    inserts: InsertTracker,
 }
 
 /// The statistics of a series of episodes, and the statements and events that were seen in them, at
@@ -151,6 +150,9 @@ pub(super) struct Tally {
     pub(super) jobs_in_doubt: u64,
     /// The first error of invalid SQL, with the label of the worker that got it.
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
+    pub(super) statements: Statements,
+    /// The names of the end conditions that were not satisfied at some time in an episode.
+    pub(super) unmet: BTreeSet<String>,
 }
 
 /// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
@@ -176,13 +178,7 @@ pub(super) struct Episode<'a> {
 impl Deployment {
     /// Returns the initial bookkeeping for processes that have not started yet. All workers are due
     /// to start at once.
-    pub(super) fn new(global: &GlobalState, checks: &PropertyChecker) -> Deployment {
-        let mut inserts = InsertTracker::default();
-        for property in &checks.properties {
-            if property.kind == PropertyKind::Never {
-                inserts.watch(&property.name, &property.sql, global.db.dialect());
-            }
-        }
+    pub(super) fn new(global: &GlobalState) -> Deployment {
         let processes = 0..global.state.processes.len();
         let workers = processes
             .clone()
@@ -192,7 +188,6 @@ impl Deployment {
             producer: processes
                 .into_iter()
                 .find(|p| job_step(global, *p).is_some()),
-            inserts,
             ..Deployment::default()
         }
     }
@@ -641,29 +636,24 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Tracks the rows that the last step of a worker has inserted. Once such an insert is
-    /// committed, each property whose query reads that table is recorded as exercised.
-    fn count_inserted_rows(&mut self, process: usize, has_written: bool) {
+    /// Records the request of the last step of a worker. `has_written` says whether the server's count
+    /// of writes has increased in that step.
+    fn record_statement(&mut self, process: usize, has_written: bool) {
         let global = &*self.global;
         let Some(connection) = global.effects.session.map(usize::from) else {
             return;
         };
-        let inserts = &mut self.deployment.inserts;
-        let counted = &mut self.tally.counts.counted;
+        let statements = &mut self.tally.statements;
         let trie = &global.tries[global.config.actors[process].trie];
-        if let Some(response) = &global.effects.response
-            && let Some((node, at)) = global.effects.request
+        if let Some((node, at)) = global.effects.request
             && let Some(sql) = trie.node(node).host_request(at).sql()
         {
-            counted.extend(inserts.record(
-                connection,
-                sql,
-                response.replies(),
-                global.db.dialect(),
-            ));
+            statements.record(connection, sql);
         }
-        let has_transaction = |at| global.db.has_transaction(global.server_id(at));
-        counted.extend(inserts.end_step(connection, has_written, has_transaction));
+        if has_written && self.deployment.evidence.has_jobs {
+            statements.commit(connection);
+        }
+        statements.retain_open(|at| global.db.has_transaction(global.server_id(at)));
     }
 
     /// Applies a choice and checks the invariants. For a step of a worker, it also records the
@@ -692,9 +682,7 @@ impl<'a> Episode<'a> {
             return Ok(());
         };
         self.track_instance(process, choice);
-        if self.deployment.evidence.has_jobs {
-            self.count_inserted_rows(process, has_written);
-        }
+        self.record_statement(process, has_written);
         let earlier_events = self.deployment.evidence.events();
         if has_written {
             self.deployment

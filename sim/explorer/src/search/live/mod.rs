@@ -9,15 +9,15 @@
 //! * `plan` draws the jobs and the fault of an episode. `places` lists the statements and events at
 //!   which a fault can be injected.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
-//! * `evidence` and `inserts` decide which events and rows show that jobs are handled.
+//! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `story` describes what happened in a counterexample.
 
 mod episode;
 mod evidence;
-mod inserts;
 mod places;
 mod plan;
+mod statements;
 mod story;
 mod submission;
 mod waiting;
@@ -158,7 +158,7 @@ impl<'a> SeriesRun<'a> {
             initial: (run.global.mark(), sizes),
             start_micros: run.global.db.now_micros(),
             deployments: 0,
-            deployment: Deployment::new(&run.global, &run.checks),
+            deployment: Deployment::new(&run.global),
             tally: Tally::default(),
             run,
             limits,
@@ -252,6 +252,16 @@ impl<'a> SeriesRun<'a> {
         let mut live = tally.counts;
         live.places = tally.places.iter().map(|place| place.digest()).collect();
         live.occurred = self.occurred().collect();
+        live.queries = self.run.property_facts(&tally.statements.sent).queries;
+        let committed = self.run.query_coverage(&tally.statements.committed);
+        for (at, property) in self.run.checks.properties.iter().enumerate() {
+            // The jobs may arrive only later, so the initial state does not show whether an end
+            // condition needs work.
+            live.queries[at].needs_work |= tally.unmet.contains(&property.name);
+            live.has_checked_commit |= property.kind == PropertyKind::Never
+                && !committed[at].tables.is_empty()
+                && committed[at].may_be_written;
+        }
         counts.transitions = tally.steps;
         counts.program_runs = self.programs().map(LiveProgram::runs).sum();
         counts.live = Some(Box::new(live));
@@ -346,7 +356,8 @@ impl<'a> SeriesRun<'a> {
     fn deploy(&mut self) -> Result<(), Halt> {
         let global = &mut self.run.global;
         global.undo_to(self.initial.0);
-        self.deployment = Deployment::new(global, &self.run.checks);
+        self.deployment = Deployment::new(global);
+        self.tally.statements.retain_open(|_| false);
         let mut started = self.run.checks.check_state(global);
         if self.deployments > 0 {
             started = started

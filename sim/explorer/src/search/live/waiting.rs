@@ -224,6 +224,9 @@ impl Episode<'_> {
             }) => Some((property, detail)),
             Err(abort) => return Err(abort),
         };
+        if let Some((Property::Stated(name), _)) = &unmet {
+            self.tally.unmet.insert(name.to_string());
+        }
         let waiting = &mut self.waiting;
         waiting.has_completed |= waiting.unmet.is_some() && unmet.is_none();
         if unmet != waiting.unmet {
