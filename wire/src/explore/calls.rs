@@ -4,23 +4,15 @@
 //! Each distinct call is sent to the real service only once, and its response is reused, so that
 //! all schedules see the same generated IDs.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
-use std::future::pending;
+use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_explorer::runtime::SimHost;
-use rowlock_model::client_action::ClientAction;
-use rowlock_model::program::CALL_STEP;
-use rowlock_model::{Host, Value};
 use rowlock_oracle::tokens::Replace;
 use rowlock_program::{Call, CallResponse};
 
-use super::Stop;
-use super::recording::{Input, Recording};
-use super::symbols::Bindings;
+use super::stop::Stop;
 use super::tokens::{Token, Tokens};
 
 /// A call of a program to an HTTP service. When two runs are compared, its `line` (the method, path
@@ -118,7 +110,7 @@ impl Hash for Exchange {
 /// Distinguishes calls to a service that have the same method, path and body but need separate
 /// responses. Such calls with the same identity share one stored response.
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Identity {
+pub(super) enum Identity {
     /// The idempotency key of a call other than `GET`. Equal calls with that key get the same
     /// response.
     Key(Arc<str>),
@@ -138,7 +130,7 @@ type CallForm = (String, Arc<str>);
 #[derive(Default)]
 pub(super) struct Exchanges {
     /// The response to each distinct call so far, or `None` if the call failed.
-    known: HashMap<(CallForm, Identity), Option<Arc<Exchange>>>,
+    pub(super) known: HashMap<(CallForm, Identity), Option<Arc<Exchange>>>,
     /// The `GET` requests that got the same response when sent twice in a row, with that response.
     /// They are sent again after each other kind of call, to detect whether that call changes the
     /// response.
@@ -148,7 +140,11 @@ pub(super) struct Exchanges {
 impl Exchanges {
     /// Sends a call to its service. A recorded response is valid in every schedule only if other
     /// calls do not affect it, so this fails if the call changes the response to a `GET`.
-    fn send(&mut self, call: &RecordedCall, timeout: Duration) -> Result<Exchange, Stop> {
+    pub(super) fn send(
+        &mut self,
+        call: &RecordedCall,
+        timeout: Duration,
+    ) -> Result<Exchange, Stop> {
         let send = |request: &Call| request.send(timeout).map_err(Stop::Service);
         let mut request = Call::clone(&call.request);
         if let Some(key) = &call.key {
@@ -172,92 +168,5 @@ impl Exchanges {
             sent: Arc::<str>::from(line).tokens(),
             response,
         })
-    }
-}
-
-/// The calls to HTTP services of one simulated process.
-#[derive(Default)]
-pub(super) struct Calls {
-    /// The calls that the program has started and the explorer has not scheduled yet, with their
-    /// responses.
-    waiting: Vec<(RecordedCall, Arc<Exchange>)>,
-    /// How many equal calls the process has made, by the address of the service and the text of the
-    /// call with its UUIDs and timestamps masked.
-    counts: BTreeMap<(String, Arc<str>), usize>,
-}
-
-impl Calls {
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Fetches the responses to the program's new `calls`, and queues the calls for the explorer.
-    /// Returns `false` if one of them gets no response, in which case the process cannot continue.
-    pub(super) fn add(
-        &mut self,
-        calls: &[RecordedCall],
-        bindings: &Bindings,
-        recording: &RefCell<Recording>,
-        host: &SimHost,
-    ) -> bool {
-        for call in calls {
-            let call = call.map_tokens(&mut |token| bindings.value_of(token));
-            let count = self.counts.entry(call.form()).or_default();
-            let identity = match &call.key {
-                _ if !call.request.is_event() => Identity::Read(*count),
-                Some(key) => Identity::Key(Arc::clone(key)),
-                None => Identity::Write(*count, host.process_name()),
-            };
-            *count += 1;
-            let Some(exchange) = recording.borrow_mut().exchange(&call, identity) else {
-                return false;
-            };
-            self.waiting.push((call, exchange));
-        }
-        true
-    }
-
-    /// Waits until the explorer schedules one of the waiting calls, and returns its index in
-    /// `waiting`. The process can be delayed or crash before the call and after it.
-    pub(super) async fn next(&self, host: &SimHost) -> usize {
-        let action = |(call, _): &(RecordedCall, _)| ClientAction::Call(call.description());
-        let actions: Vec<_> = self.waiting.iter().map(action).collect();
-        if actions.is_empty() {
-            return pending().await;
-        }
-        let chosen = host.perform_one(CALL_STEP, &actions).await;
-        chosen.expect("the simulator performs one of the actions")
-    }
-
-    /// Removes the waiting call with the index `at`, and returns its response as the program's next
-    /// input. Unless the call is a `GET`, it is also emitted as an event that properties can check.
-    pub(super) fn complete(&mut self, at: usize, host: &SimHost) -> Input {
-        let (call, exchange) = self.waiting.remove(at);
-        if call.request.is_event() {
-            let key = call.key.map_or(Value::Null, Value::Text);
-            host.emit(CALL_STEP, &[Value::Text(call.line), key]);
-        }
-        Input::Response(call.number, exchange)
-    }
-}
-
-impl Recording {
-    /// Returns the response to a call, asking the service if it is new.
-    fn exchange(&mut self, call: &RecordedCall, identity: Identity) -> Option<Arc<Exchange>> {
-        let key = (call.form(), identity);
-        if let Some(known) = self.exchanges.known.get(&key) {
-            return known.clone();
-        }
-        let timeout = self.limits.timeout;
-        let sent = self
-            .limits
-            .check()
-            .and_then(|()| self.exchanges.send(call, timeout));
-        let exchange = sent
-            .inspect_err(|stop| self.cut_off(stop))
-            .ok()
-            .map(Arc::new);
-        self.exchanges.known.insert(key, exchange.clone());
-        exchange
     }
 }

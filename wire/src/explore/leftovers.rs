@@ -5,8 +5,7 @@ use rowlock_model::note::Note;
 use rowlock_model::scope::duration_text;
 use rowlock_program::{START_UP_ADVICE, driver};
 
-use super::http;
-use super::recording::Recording;
+use super::recording::{Recording, responses};
 use super::run::Behavior;
 use super::waiting::may_be_late;
 
@@ -77,7 +76,7 @@ fn abandoned_run(recording: &Recording) -> Option<Leftover> {
 fn unexercised(recording: &Recording, may_fail: bool) -> Option<Leftover> {
     let name = &recording.name;
     if recording.is_server() {
-        return http::unexercised(name, recording, may_fail);
+        return responses::unexercised(name, recording, may_fail);
     }
     let behaviors = || recording.steps().map(|step| &step.behavior);
     if behaviors().any(|behavior| !behavior.requests.is_empty()) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_program::{Activity, ConnectionId, Debugged, Program, ProgramError};
 
-use super::recording::{are_interchangeable, describe_request};
+use super::requests::{are_interchangeable, describe_request};
 use super::run::Behavior;
 use super::tokens::{Token, Tokens};
 use crate::{ClientConnection, Demand, Greeting};

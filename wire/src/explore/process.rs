@@ -4,6 +4,8 @@
 //! process gives each a value that depends on the process and on the simulated clock, and sends the
 //! recorded requests with those values. Each reply selects the next node of the recording.
 
+mod calls;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -20,12 +22,13 @@ use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
 use rowlock_oracle::Answer;
 
-use super::calls::Calls;
+use self::calls::Calls;
 use super::clock::start_of_second;
 use super::recording::{Input, Recording, Step};
+use super::requests::listens;
 use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
-use super::{http, listens, waiting};
+use super::{http, waiting};
 
 /// The shortest wait for a reply, in microseconds, that may make a program time out.
 const SHORTEST_TIMEOUT: i64 = SECOND;

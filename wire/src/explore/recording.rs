@@ -15,14 +15,17 @@ mod alignment;
 mod branches;
 pub(super) mod effects;
 mod late_run;
+mod outline;
 mod pair;
+pub(super) mod responses;
 mod seed_comparison;
+mod seeds;
 mod stacks;
 mod stopping;
 mod time_use;
 mod upkeep;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -30,26 +33,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_engine::protocol::ClientReply;
 use rowlock_explorer::runtime::Rewriter;
-use rowlock_model::Value;
 use rowlock_model::leftover::Leftover;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
+pub use self::outline::Outline;
 pub(super) use self::seed_comparison::SeedComparison;
-pub(super) use self::stopping::are_interchangeable;
+pub(super) use self::seeds::ProgramSeeds;
 use self::time_use::TimeFindings;
-use super::calls::{Exchange, Exchanges, RecordedCall};
-use super::outline::{self, Outline};
+use super::calls::{Exchange, Exchanges, Identity, RecordedCall};
+use super::http;
 use super::playback::Transcript;
+use super::requests::{describe_request, hash_of};
 use super::run::{Behavior, Run, Waking};
-use super::seeds::ProgramSeeds;
+use super::stop::{ProgramLimits, Stop};
 use super::supervision::Denials;
 use super::symbols::{Side, Symbol, generalize, unify};
 use super::tokens::{SECOND, Token, Tokens};
 use super::virtual_clock::{LEADS, VirtualClock};
-use super::{ProgramLimits, Stop, http};
 use crate::Greeting;
 
 /// The number of pairs of runs that are kept waiting for their next input. If the search continues
@@ -140,7 +143,7 @@ impl Step {
 
     /// Returns a hash of what the program does, without the values that it sends.
     pub(super) fn kind(&self) -> u64 {
-        effects::hash_of(effects::effects(&self.behavior, false))
+        hash_of(effects::effects(&self.behavior, false))
     }
 
     /// Returns whether the program does nothing observable in this step, except perhaps to close
@@ -279,6 +282,13 @@ pub(super) struct Recording {
     pub(super) server: Option<BoxedEngine>,
 }
 
+/// The recording of a program, which the explorer, the seeds and all instances of the program share.
+pub(super) struct SharedRecording {
+    pub(super) name: String,
+    pub(super) may_fail: bool,
+    pub(super) recording: RefCell<Recording>,
+}
+
 impl Recording {
     /// Returns whether a ping of the program may have succeeded although its session had ended.
     pub(super) fn may_have_wrong_ping(&self) -> bool {
@@ -360,6 +370,29 @@ impl Recording {
             transcript.add_behavior(&self.recorded(id).behavior);
         }
         transcript
+    }
+
+    /// Returns the response to a call, asking the service if it is new.
+    pub(super) fn exchange(
+        &mut self,
+        call: &RecordedCall,
+        identity: Identity,
+    ) -> Option<Arc<Exchange>> {
+        let key = (call.form(), identity);
+        if let Some(known) = self.exchanges.known.get(&key) {
+            return known.clone();
+        }
+        let timeout = self.limits.timeout;
+        let sent = self
+            .limits
+            .check()
+            .and_then(|()| self.exchanges.send(call, timeout));
+        let exchange = sent
+            .inspect_err(|stop| self.cut_off(stop))
+            .ok()
+            .map(Arc::new);
+        self.exchanges.known.insert(key, exchange.clone());
+        exchange
     }
 
     pub(super) fn is_server(&self) -> bool {
@@ -858,22 +891,5 @@ fn describe(behavior: &Behavior) -> String {
             .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ")
-    }
-}
-
-pub(super) fn describe_request(request: &ClientRequest) -> String {
-    match request {
-        ClientRequest::Query(sql) if sql.is_empty() => "Ping".to_owned(),
-        ClientRequest::Query(sql) => sql.to_string(),
-        ClientRequest::Extended(statement, args) => match statement.action {
-            ExtendedAction::Sync => "Sync".to_owned(),
-            ExtendedAction::Describe => format!("Parse: {}", statement.sql),
-            ExtendedAction::Initialize { .. } => statement.sql.to_string(),
-            ExtendedAction::Execute if args.is_empty() => statement.sql.to_string(),
-            ExtendedAction::Execute => {
-                let args: Vec<String> = args.iter().map(Value::to_string).collect();
-                format!("{} [{}]", statement.sql, args.join(", "))
-            }
-        },
     }
 }

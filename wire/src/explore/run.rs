@@ -22,20 +22,19 @@ use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
-use rowlock_program::{
-    Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
-};
+use rowlock_program::{Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program};
 
 use self::backlog::Backlog;
 use self::deferred::Deferred;
 pub(super) use self::timers::{Waking, last_silent_timer};
 use super::calls::{Exchange, RecordedCall};
 use super::clock::real_time_micros;
+use super::requests::{listens, sql_of};
+use super::stop::{ProgramLimits, Stop};
 use super::supervision::Denials;
 use super::symbols::Bindings;
 use super::tokens::Tokens;
 use super::virtual_clock::VirtualClock;
-use super::{ProgramLimits, Stop, listens, sql_of};
 use crate::{ClientConnection, Demand, Greeting};
 
 /// The nominal duration of starting a program. Rowlock's own tests measure time limits with a clock
@@ -218,16 +217,6 @@ pub(super) struct Run {
     /// 1970. They are used to recognize the timestamps that it has computed from that clock.
     pub(super) active: Vec<RangeInclusive<i64>>,
     pub(super) bindings: Bindings,
-}
-
-impl From<ProgramError> for Stop {
-    fn from(error: ProgramError) -> Stop {
-        if error.is_invalid_command() {
-            Stop::InvalidCommand(error.to_string())
-        } else {
-            Stop::Failed(error.to_string())
-        }
-    }
 }
 
 impl Run {

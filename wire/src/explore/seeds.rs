@@ -18,8 +18,9 @@ use rowlock_model::Host;
 use rowlock_program::StopFinding;
 use rowlock_program::seed;
 
-use super::recording::{Recording, SeedComparison};
-use super::{Outline, ProgramLimits, SharedRecording, Transcript};
+use super::playback::Transcript;
+use super::recording::{Outline, ProgramSeeds, Recording, SeedComparison, SharedRecording};
+use super::stop::ProgramLimits;
 
 /// The largest number of random seeds that the explorer tries for one instance of a program. The
 /// states of a search grow with this number to the power of the number of instances.
@@ -29,34 +30,6 @@ const OPTIONS_MAX: usize = 3;
 /// at random among a few alternatives. The aim is to find two seeds with the same choice. Among 24
 /// seeds, two pick the same one of 100 rows with a probability of 95%.
 const SAMPLES: (usize, usize) = (6, 24);
-
-/// The random seeds of one program in one search. Seeds are referred to by small numbers, which
-/// [`seed::nth`] turns into the actual seeds.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ProgramSeeds {
-    check_seed: u64,
-    position: usize,
-    /// The number of instances of the program that run concurrently.
-    pub(super) count: usize,
-    /// Whether the caller can repeat the search. That is needed if a step that was recorded for all
-    /// instances turns out to depend on the seed.
-    pub(super) may_repeat: bool,
-    /// For each instance, the numbers of the seeds among which the explorer chooses. Empty if each
-    /// instance simply has the seed with its own number.
-    options: Vec<Vec<u64>>,
-}
-
-impl ProgramSeeds {
-    pub(super) fn nth(&self, number: u64) -> u64 {
-        seed::nth(self.check_seed, self.position, number)
-    }
-
-    /// Returns the largest number of seeds among which the explorer chooses for any instance, or
-    /// `None` if the seeds are fixed.
-    pub(super) fn most_options(&self) -> Option<usize> {
-        self.options.iter().map(Vec::len).max()
-    }
-}
 
 /// The seeds of all programs of a check, across its searches.
 #[derive(Default)]

@@ -8,8 +8,6 @@ use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
 
-use super::recording::{Recording, Sharing};
-
 /// A log, shared by all runs of a program, of what it did outside the simulated database:
 /// operations that the supervisor denied, services that it used without Rowlock scheduling the
 /// calls, and files that it changed.
@@ -126,18 +124,4 @@ fn advise(start: &str, denial: &Denial) -> Note {
         )
         .setting(Setting::TrustService, "")
     }
-}
-
-/// Returns notes on what the search has assumed about the program `name`, for example that it does
-/// not need the network. They accompany a verdict without a violation.
-pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
-    let mut notes = Vec::from_iter(recording.denials.note(name));
-    notes.extend(recording.denials.note_on_files(name));
-    if recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))) {
-        notes.push(Note::assumption(format!(
-            "`{name}` sends the current time as a number, or a value computed from it; those times \
-             were a few milliseconds ahead of the database server's clock"
-        )));
-    }
-    notes
 }

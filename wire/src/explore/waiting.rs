@@ -12,10 +12,10 @@ use rowlock_explorer::runtime::{SimHost, SimSession, TimerKind, Wake};
 use rowlock_model::Host;
 use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
-use super::Stop;
 use super::recording::{Input, NodeId, ROOT, Recording, Step, WAKEUPS_MAX};
 use super::run::Waking;
 use super::seeds::{choose, instance_number};
+use super::stop::Stop;
 
 /// Starts one instance of a program. Returns its first node in the tree of the program's recorded
 /// inputs and reactions, and the time of its start. If the instance has several random seeds, the

@@ -70,8 +70,13 @@ const PURE_DIRECTORIES: [&str; 3] = ["search/stages", "search/run", "search/memo
 /// The modules of `real/src` that need a server.
 const SERVER_MODULES: [&str; 5] = ["proxy", "client", "harness", "server", "search/server"];
 
-/// The directories of `real/src` whose files and subdirectories must not import each other in a cycle.
-const ACYCLIC_DIRECTORIES: [&str; 2] = ["search", "search/stages"];
+/// The directories whose files and subdirectories must not import each other in a cycle, each after
+/// the `src` directory of its crate.
+const ACYCLIC_DIRECTORIES: [(&str, &str); 3] = [
+    ("real/src", "search"),
+    ("real/src", "search/stages"),
+    ("wire/src", "explore"),
+];
 
 /// Names and phrases that the project no longer uses, each with its replacement.
 const RETIRED: &[(&str, &str)] = &[
@@ -188,7 +193,8 @@ fn directories_do_not_use_higher_layers() {
 #[test]
 fn the_decisions_of_the_search_import_nothing_that_needs_a_server() {
     let mut problems = Vec::new();
-    for (module, source) in PURE_DIRECTORIES.into_iter().flat_map(modules_of_real) {
+    let modules = PURE_DIRECTORIES.map(|directory| modules_of("real/src", directory));
+    for (module, source) in modules.concat() {
         for forbidden in SERVER_MODULES {
             if names_module(&source, &module, forbidden) {
                 problems.push(format!(
@@ -202,11 +208,11 @@ fn the_decisions_of_the_search_import_nothing_that_needs_a_server() {
 }
 
 #[test]
-fn the_parts_of_the_search_have_no_import_cycle() {
+fn the_parts_of_the_searches_have_no_import_cycle() {
     let mut problems = Vec::new();
-    for directory in ACYCLIC_DIRECTORIES {
-        if let Some(cycle) = import_cycle(directory, &modules_of_real(directory)) {
-            problems.push(format!("real/src/{directory}: import cycle {cycle}"));
+    for (crate_root, directory) in ACYCLIC_DIRECTORIES {
+        if let Some(cycle) = import_cycle(directory, &modules_of(crate_root, directory)) {
+            problems.push(format!("{crate_root}/{directory}: import cycle {cycle}"));
         }
     }
     report(&problems);
@@ -239,17 +245,17 @@ fn a_planted_import_cycle_is_found() {
     }
 }
 
-/// Returns the [module](module_of) and the source of each file below a directory of `real/src`.
-fn modules_of_real(directory: &str) -> Vec<(PathBuf, String)> {
+/// Returns the [module](module_of) and the source of each file below a directory of a crate.
+fn modules_of(crate_root: &str, directory: &str) -> Vec<(PathBuf, String)> {
     let mut modules = Vec::new();
     for file in with_extension("rs") {
-        if let Ok(relative) = file.strip_prefix("real/src")
+        if let Ok(relative) = file.strip_prefix(crate_root)
             && relative.starts_with(directory)
         {
             modules.push((module_of(relative), read(&file)));
         }
     }
-    assert!(!modules.is_empty(), "real/src/{directory} has no code");
+    assert!(!modules.is_empty(), "{crate_root}/{directory} has no code");
     modules
 }
 

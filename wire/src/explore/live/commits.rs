@@ -11,7 +11,7 @@ use rowlock_model::{Dialect, ErrorClass, TransactionStatus};
 use rowlock_sql_postgres::plan::oid::is_builtin_function;
 use rowlock_sql_postgres::plan::qualified::quote_identifier;
 
-use crate::explore::sql_of;
+use crate::explore::requests::sql_of;
 
 /// The outcome of a producer's attempt to add a job to the queue. If its statements have different
 /// outcomes, the one that is declared last in this enum applies.

@@ -18,11 +18,14 @@ use rowlock_program::{Files, Program, seed};
 
 use super::SeriesSeed;
 use crate::explore::calls::{Exchange, RecordedCall};
+use crate::explore::client::Client;
+use crate::explore::playback::Transcript;
 use crate::explore::recording::effects::kind_of;
+use crate::explore::requests::sql_of;
 use crate::explore::run::{Behavior, Run, WhenIdle};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
-use crate::explore::{Client, ProgramLimits, Stop, Transcript, sql_of};
 use crate::{Greeting, protocol_of};
 
 /// The least time for which a program may be run again to collect its call stacks, even if the time

@@ -29,7 +29,8 @@ use rowlock_program::Program;
 
 use self::history::Histories;
 pub use self::setup::{run_setup, start_micros};
-use super::{Client, Transcript};
+use super::client::Client;
+use super::playback::Transcript;
 use crate::{Greeting, Pings};
 
 /// The values from which the random seeds of programs are derived in one series of the live mode. A

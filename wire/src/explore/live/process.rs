@@ -22,8 +22,8 @@ use super::excuse::Excuse;
 use super::history::{Histories, Input, StepId};
 use super::producer::Producer;
 use crate::explore::calls::RecordedCall;
-use crate::explore::listens;
 use crate::explore::process::{Ended, report, send};
+use crate::explore::requests::listens;
 use crate::explore::seeds::instance_number;
 use crate::explore::waiting::{cut_off, notification};
 

@@ -13,9 +13,9 @@ use rowlock_model::program::{START_FRACTION, Supervision};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_program::{Exit, Files, Program};
 
-use crate::explore::ProgramLimits;
 use crate::explore::clock::real_time_micros;
 use crate::explore::run::Run;
+use crate::explore::stop::ProgramLimits;
 use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
 use crate::{Greeting, protocol_of};

@@ -7,7 +7,7 @@ use rowlock_explorer::abbreviate;
 use rowlock_model::note::Note;
 
 use super::{Input, Node, Recording};
-use crate::explore::sql_of;
+use crate::explore::requests::sql_of;
 
 /// The number of causes of reruns that are listed when a search stops at a limit.
 const BRANCHES_SHOWN: usize = 3;

@@ -2,40 +2,16 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use rowlock_engine::database::Response;
 use rowlock_engine::protocol::ClientRequest;
+use rowlock_model::Dialect;
 use rowlock_model::sql_text::{self, Verb};
-use rowlock_model::{Dialect, QueryResult};
 use rowlock_program::Exit;
 
 use super::{Input, NodeId, Recording};
+use crate::explore::http;
+use crate::explore::requests::{hash_of, results, sql_of, timeless};
 use crate::explore::run::Behavior;
-use crate::explore::tokens::{Token, Tokens};
-use crate::explore::{http, sql_of};
-
-pub(in crate::explore) fn hash_of(what: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    what.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// Returns the results of the statements that a response completes.
-pub(in crate::explore) fn results(response: &Response) -> &[QueryResult] {
-    match response {
-        Response::Exec(Ok(result)) => std::slice::from_ref(result),
-        Response::Batch(Ok(batch)) => &batch.replies,
-        Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
-    }
-}
-
-/// Returns `data` with all timestamps set to zero. UUIDs are kept, because they may be all that
-/// distinguishes two jobs.
-pub(in crate::explore) fn timeless<T: Tokens>(data: &T) -> T {
-    data.map_tokens(&mut |token| match token {
-        Token::Timestamp(_) => Token::Timestamp(0),
-        Token::Uuid(_) => token,
-    })
-}
+use crate::explore::tokens::Tokens;
 
 /// Returns whether a token of [`sql_text::tokens`] is a string constant.
 fn is_string(token: &str, dialect: Dialect) -> bool {

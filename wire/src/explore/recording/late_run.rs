@@ -12,8 +12,8 @@ use super::alignment::{Alignment, Condition};
 use super::seed_comparison::bind_symbols;
 use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording, Step};
-use crate::explore::Stop;
 use crate::explore::run::{Behavior, Run, Waking, last_silent_timer};
+use crate::explore::stop::Stop;
 
 /// The maximum number of requests or timers that only maintain connections, such as pings, in one
 /// step of a run that repeats a recorded history with long pauses. Beyond it, the run counts as

@@ -9,8 +9,8 @@ use rowlock_engine::protocol::ClientReply;
 
 use super::{Input, NodeId, Recording, Sharing, Step, check_repetition};
 use crate::explore::run::{Behavior, Run};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::tokens::Tokens;
-use crate::explore::{ProgramLimits, Stop};
 
 /// A pause that makes the readings of a millisecond clock before and after it differ.
 const CLOCK_GAP: Duration = Duration::from_micros(1_100);

@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 use rowlock_program::seed;
 
-use super::effects::results;
 use super::{Input, NodeId, Recording, Sharing, Step, describe};
+use crate::explore::http;
+use crate::explore::requests::results;
 use crate::explore::run::{Behavior, Run, Waking};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::tokens::{Token, Tokens};
-use crate::explore::{ProgramLimits, Stop, http};
 
 /// The numbers of the random seeds for checking that a program behaves the same with any seed. Each
 /// history is recorded with two runs. If it is to apply to all instances, the first run has seed 1,

@@ -11,10 +11,11 @@ use rowlock_model::call_stack::CallStack;
 use super::effects::kind_of;
 use super::pair::Driver;
 use super::seed_comparison::bind_symbols;
-use super::{NodeId, Recording, check_repetition, describe_request, have_same_form};
+use super::{NodeId, Recording, check_repetition, have_same_form};
+use crate::explore::requests::{describe_request, sql_of};
 use crate::explore::run::Behavior;
+use crate::explore::stop::ProgramLimits;
 use crate::explore::tokens::Tokens;
-use crate::explore::{ProgramLimits, sql_of};
 
 /// The call stack of each database request in a step, with the number of the session that sent it.
 type StepStacks = Vec<(usize, CallStack)>;

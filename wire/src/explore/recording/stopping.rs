@@ -20,15 +20,15 @@ use rowlock_program::{
 };
 
 use super::alignment::{Condition, is_preparation};
-use super::effects::{effect_of, effects, hash_of, kind_of, results, shows_change};
+use super::effects::{effect_of, effects, kind_of, shows_change};
 use super::late_run::ask;
 use super::seed_comparison::bind_symbols;
 use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use super::{Input, NodeId, ROOT, Recording};
 use crate::explore::calls::RecordedCall;
+use crate::explore::requests::{are_interchangeable, hash_of, listens, results, sql_of};
 use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
-use crate::explore::{listens, sql_of};
 
 /// The number of inputs after which a round, from one wake-up to the next sleep, is ended even if
 /// the program has not slept. A program that always gets the same replies may never sleep again.
@@ -38,15 +38,6 @@ const INPUTS_MAX: usize = 64;
 /// many inputs. The number of wake-ups is limited, so this bounds the time spent on a worker that
 /// never sleeps again.
 const INPUTS_PER_WAKEUP: usize = 16;
-
-/// Returns whether two requests differ at most in their parameters, timestamps and UUIDs, so that the
-/// reply to one fits the other.
-pub(in crate::explore) fn are_interchangeable(a: &ClientRequest, b: &ClientRequest) -> bool {
-    match (a.masked(), b.masked()) {
-        (ClientRequest::Extended(a, _), ClientRequest::Extended(b, _)) => a == b,
-        (a, b) => a == b,
-    }
-}
 
 /// The actions of a program from waking up until it would sleep again.
 #[derive(Default)]

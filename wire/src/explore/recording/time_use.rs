@@ -13,11 +13,12 @@ use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::TimeUse;
 use rowlock_program::unix_time::UnixTime;
 
-use super::effects::{effects, hash_of, kind_of};
+use super::effects::{effects, kind_of};
 use super::late_run::{LateRun, Reaction};
-use super::{Input, NodeId, ROOT, Recording, Sharing, describe_request, tokens_of};
-use crate::explore::Stop;
+use super::{Input, NodeId, ROOT, Recording, Sharing, tokens_of};
+use crate::explore::requests::{describe_request, hash_of};
 use crate::explore::run::Behavior;
+use crate::explore::stop::Stop;
 use crate::explore::symbols::{Symbol, symbol_index};
 use crate::explore::tokens::{SECOND, Token, Tokens};
 

@@ -9,7 +9,7 @@ use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Statement, Verb};
 
-use crate::explore::sql_of;
+use crate::explore::requests::sql_of;
 
 /// The catalogs in which drivers look up the types of parameters and columns.
 const TYPE_CATALOGS: [&str; 5] = [

@@ -7,8 +7,8 @@ use rowlock_program::driver::{self, Backend, Driven, Idling, Pace, Reaction, Sle
 use rowlock_program::{Denial, Instance};
 
 use super::{Run, WhenIdle, has_failed};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::virtual_clock::coarse_duration;
-use crate::explore::{ProgramLimits, Stop};
 
 /// The multiple of its timeout for which a program may compute without a request, for example to
 /// start on a busy machine.

@@ -12,8 +12,7 @@ use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::TransactionStatus;
 use rowlock_program::has_rows;
 
-use crate::explore::recording::effects::{hash_of, results, timeless};
-use crate::explore::sql_of;
+use crate::explore::requests::{hash_of, results, sql_of, timeless};
 
 /// The number of times that a worker must get the same reply to the same statement before it counts
 /// as idle. It equals the default of `--program-repeats`, at which a search abandons a loop anyway,

@@ -11,8 +11,8 @@ use rowlock_engine::protocol::ClientRequest;
 use rowlock_program::Exit;
 
 use super::{Behavior, Run, Waking};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::tokens::Tokens;
-use crate::explore::{ProgramLimits, Stop};
 
 /// The reactions of a server to its timers since its last response.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use rowlock_program::Instance;
 use rowlock_program::driver::{Pace, SleepLimit};
 
 use super::{Behavior, Run};
-use crate::explore::{ProgramLimits, Stop};
+use crate::explore::stop::{ProgramLimits, Stop};
 
 impl Run {
     /// Asks a producer, the program that adds jobs to the queue, to add a job. It does so by

@@ -10,8 +10,8 @@ use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, Sleep, SleepEnd, SleepLim
 use rowlock_program::{Instance, Supervisor};
 
 use super::{Behavior, Run};
+use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::virtual_clock::{coarse_duration, longest_duration};
-use crate::explore::{ProgramLimits, Stop};
 
 /// How a sleep of a program ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

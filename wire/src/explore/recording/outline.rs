@@ -7,8 +7,8 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::shape;
 
-use super::recording::{NodeId, Step};
-use super::sql_of;
+use super::{NodeId, Step};
+use crate::explore::requests::sql_of;
 
 /// The distinct statements that a program sends in one run. Of statements with the same [`shape`],
 /// which differ only in details such as their values, one text is kept.
