@@ -69,6 +69,11 @@ def test_a_query_that_misses_an_uncommitted_row_is_a_check(scan):
     assert scan("test_number") == {("count", "number")}
 
 
+@pytest.mark.long
+def test_a_get_or_create_that_handles_its_duplicate_is_not_a_check(scan):
+    assert scan("test_vote") == {("lookup to vote", "vote")}
+
+
 @pytest.mark.parametrize(
     "backend", ["db.DatabaseCache", pytest.param("locmem.LocMemCache", marks=pytest.mark.long)]
 )

@@ -64,3 +64,6 @@ class Desk(TestCase):
 
     def test_number(self):
         assert self.client.post("/number").status_code == 201
+
+    def test_vote(self):
+        assert self.client.post("/vote").status_code == 201

@@ -30,6 +30,14 @@ class Remark(models.Model):
     note = models.ForeignKey(Note, models.CASCADE)
 
 
+class Poll(models.Model):
+    slug = models.TextField(unique=True)
+
+
+class Vote(models.Model):
+    poll = models.OneToOneField(Poll, models.CASCADE)
+
+
 class Tally(models.Model):
     n = models.IntegerField(default=0)
 

@@ -4,7 +4,7 @@ from django.http import HttpResponse
 from django.urls import path
 from django.views.generic import UpdateView
 
-from .models import Label, Link, Note, Tally
+from .models import Label, Link, Note, Poll, Tally, Vote
 
 
 def is_free(model, text):
@@ -93,6 +93,15 @@ def number(request):
     return HttpResponse(status=201)
 
 
-VIEWS = add_note, add_link, add_label, edit, delete, finish, redeem, append, like, number
+@transaction.atomic
+def vote(request):
+    if Vote.objects.filter(poll__slug="new").exists():  # lookup to vote
+        return HttpResponse(status=409)
+    poll, _ = Poll.objects.get_or_create(slug="new")  # poll
+    Vote.objects.create(poll=poll)  # vote
+    return HttpResponse(status=201)
+
+
+VIEWS = add_note, add_link, add_label, edit, delete, finish, redeem, append, like, number, vote
 urlpatterns = [path(view.__name__, view) for view in VIEWS]
 urlpatterns.append(path("form/<pk>", EditNote.as_view()))

@@ -7,7 +7,7 @@ use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::observed::WindowStart;
-use rowlock_model::schedule::Event;
+use rowlock_model::schedule::{Event, final_outcome};
 use rowlock_model::sql_text::TransactionControl::Commit;
 use rowlock_model::sql_text::{Verb, fold};
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
@@ -168,16 +168,33 @@ pub(super) fn explain<'a>(
 /// Explains a violation by the statement at which its race window starts, that is, the first
 /// statement after which a pause of the process causes the violation.
 ///
-/// An earlier statement whose window is still open can be the better explanation. After a stale
-/// check, a process may read further rows of the same table before it writes. If it then overwrites
-/// the row of that check and not the later ones, the later reads only add symptoms to the same
-/// race, so the earlier check is reported.
+/// An earlier check whose window is still open is reported instead in two cases, in which the later
+/// read only adds symptoms to the race of that check:
+///
+/// * The process has [recovered](has_recovered) from the later read, as `get_or_create()` does, and
+///   then fails in a write to a table that the earlier check has read.
+/// * The later read is of further rows of the same table, and the process overwrites the row of the
+///   earlier check and not the later ones.
 fn in_window<'a>(
     window_start: &WindowStart,
     effects: &Effects<'a>,
     log: &'a Accesses<'a>,
 ) -> Option<Derivation> {
     let own = opened_by(window_start.step, effects, log)?;
+    let enclosing = window_start.enclosing.iter().copied();
+    let explain_by = |step: usize| opened_by(step, effects, log);
+    if let Some(failure) = effects.failure
+        && has_recovered(window_start.step, &own, failure, log)
+    {
+        let guards_failure = |check: &usize| {
+            let mut tables = log.tables.names();
+            tables.any(|table| log.names(*check, table) && log.writes_to(failure, table))
+        };
+        let mut checks = enclosing.clone().filter(guards_failure);
+        if let Some(found) = checks.find_map(explain_by) {
+            return Some(found);
+        }
+    }
     let writes_its_row = |found: &Derivation| {
         let mut facts = found.cause.facts.iter();
         facts.any(|fact| matches!(fact, Fact::Overwrote { .. }))
@@ -185,10 +202,34 @@ fn in_window<'a>(
     if writes_its_row(&own) || own.cause.pattern != Some(Pattern::CheckThenAct) {
         return Some(own);
     }
-    let enclosing = window_start.enclosing.iter();
-    let mut outer = enclosing.filter_map(|step| opened_by(*step, effects, log));
+    let mut outer = enclosing.filter_map(explain_by);
     let guarding = outer.find(|outer| outer.tables == own.tables && writes_its_row(outer));
     Some(guarding.unwrap_or(own))
+}
+
+/// Returns whether a process has learned that its read in the step `read` was stale before that
+/// read could do any harm, and has continued until it failed in the later step `failure`. `stale` is
+/// the explanation by that read.
+///
+/// That is so if the first thing that the process tries to change after the read is the table whose
+/// change it has missed, and a unique constraint rejects that write.
+fn has_recovered(read: usize, stale: &Derivation, failure: usize, log: &Accesses<'_>) -> bool {
+    let events = log.events;
+    let is_own = |step: &usize| process(&events[*step]) == process(&events[read]);
+    let changes = |step: &usize| {
+        log.is_write(*step) || events[*step].action().is_some_and(ClientAction::is_effect)
+    };
+    let writes_missed_table = |step: usize| {
+        let mut names = stale.tables.iter().filter_map(|id| log.tables.name(*id));
+        names.any(|name| log.writes_to(step, name))
+    };
+    let is_rejected = |step: usize| {
+        let outcome = final_outcome(events, step);
+        matches!(outcome, Some(Outcome::Failed(error)) if error.class == ErrorClass::Unique)
+    };
+    let mut between = (read + 1..start_of(events, failure)).filter(is_own);
+    let first = between.find(changes);
+    is_own(&failure) && first.is_some_and(|step| writes_missed_table(step) && is_rejected(step))
 }
 
 /// Explains a violation by the statement in `step`, given that a pause of its process just after
