@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import datetime
+import re
 import shutil
 import subprocess
 import sys
@@ -301,6 +302,19 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     }
     assert summary["skipped"] == 1
     assert "billing_account.balance is 5 instead of 10" in result.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "functions"),
+    [([], ["call billing.models.Account.double"]), (["--rowlock-atomic-requests"], [])],
+)
+def test_a_note_names_the_calls_that_lack_a_transaction(scan, real_server, options, functions):  # noqa: F811
+    arguments = [*PYTEST, "django_suite.py", "-k", "needs_a_transaction", *options]
+    _, _, summary = scan("scan_calls", *arguments)
+    notes = " ".join(summary["notes"])
+    assert summary["raced"] > 0
+    assert re.findall(r"added transaction\.atomic\(\) around `(.*?)`", notes) == functions
 
 
 @pytest.mark.long

@@ -18,9 +18,24 @@ pub(super) struct Caller {
     /// objects that it passes as arguments. The call stacks of those loading queries point at this
     /// line.
     loads_at: Option<(String, u32)>,
+    /// Whether the scan opens a transaction around the call because the function takes a lock
+    /// outside of one, although nothing shows that its real callers have a transaction.
+    supplies_transaction: bool,
 }
 
 impl Caller {
+    /// Returns the report's note that the races of the direct call `name`, such as `call shop.bill`,
+    /// have relied on a transaction that the scan has supplied. Returns `None` if they have not.
+    pub(super) fn transaction_note(&self, name: &str) -> Option<String> {
+        self.supplies_transaction.then(|| {
+            format!(
+                "The scan added transaction.atomic() around `{name}`, which takes a lock outside \
+                 a transaction. Unless every caller has a transaction, add one to the function. \
+                 Without it, select_for_update() raises an error, and other locks end too early."
+            )
+        })
+    }
+
     /// Returns whether the application code that normally calls this function might prevent a race
     /// by holding a lock. `blame` has the race's stale reads, each paired with the statement that
     /// relied on it.
@@ -73,8 +88,8 @@ mod tests {
             interference: None,
         };
         let caller = Caller {
-            is_internal: false,
             loads_at: Some(("pay".to_owned(), 1)),
+            ..Caller::default()
         };
         for (checks, answer, expected) in [
             (&[1][..], "203", true),

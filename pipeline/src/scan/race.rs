@@ -483,6 +483,11 @@ impl RaceAttempt<'_> {
             return Ok(Err(Reason::Other(reason.to_owned())));
         }
         self.report.runs = found.counts.runs();
+        for request in &spec.requests {
+            if let Some(note) = request.caller.transaction_note(&request.endpoint()) {
+                context.note(note);
+            }
+        }
         if found.violations().any(is_session_text) {
             let routes = spec.race.routes.join("` with `");
             context.note(format!(

@@ -95,6 +95,8 @@ class Call(Request):
             takes a SQLAlchemy session, leaves the commit to its caller, or may be running under a
             lock that its test has taken. Unless it is a job, the report then says that a lock in
             the real caller could prevent the race.
+        lacks_transaction: Whether the function takes a lock outside a transaction, and the scan
+            opens a transaction around it only for that reason. The report then says so.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again, with the same arguments.
         earlier_calls: How many calls of the same function have been recorded earlier in this test.
@@ -112,6 +114,7 @@ class Call(Request):
         self.is_internal = target.__name__.startswith("_") and not target.__name__.endswith("__")
         if isinstance(target, FunctionType) and not self.is_job:
             self.locks.outer = sources.place(target.__code__)
+        self.lacks_transaction = False
         self._has_result = not (caller.is_runner or is_in_command)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
@@ -165,7 +168,11 @@ class Call(Request):
         loads_at = None
         if self.hints.get("loads_arguments") and isinstance(self.target, FunctionType):
             loads_at = self.target.__code__.co_name, _def_line(self.target.__code__)
-        caller = {"is_internal": self.is_internal and not self.is_job, "loads_at": loads_at}
+        caller = {
+            "is_internal": self.is_internal and not self.is_job,
+            "loads_at": loads_at,
+            "supplies_transaction": self.lacks_transaction,
+        }
         return {**super().message(), "caller": caller}
 
     def status_for(self, value: object) -> int:

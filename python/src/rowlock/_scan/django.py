@@ -337,9 +337,11 @@ def _record_statement(cursor: Any, sql: Any) -> None:
             if (
                 isinstance(request, Call)
                 and not request.is_job
+                and not request.hints.get("is_atomic")
                 and _needs_outer_transaction(cursor.db, text)
             ):
                 request.hints["is_atomic"] = True
+                request.lacks_transaction = not request.is_async
             if (session.is_noting or isinstance(request, Call)) and request.needs_state(text):
                 request.read_state(_orm)
                 if not session.is_noting:
