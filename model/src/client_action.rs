@@ -78,7 +78,16 @@ impl ClientAction {
     /// Returns whether the action has an effect outside the database, which no rollback undoes.
     /// Reporting an event and calling another service have such an effect.
     pub fn is_effect(&self) -> bool {
-        matches!(self, ClientAction::Report(_) | ClientAction::Call(_))
+        self.effect_text().is_some()
+    }
+
+    /// Returns the text of the event that the action reports, or the description of the call that it
+    /// makes. Returns `None` if the action is not an [effect](Self::is_effect).
+    pub fn effect_text(&self) -> Option<&Arc<str>> {
+        match self {
+            ClientAction::Report(text) | ClientAction::Call(text) => Some(text),
+            _ => None,
+        }
     }
 
     /// Returns whether the action takes a notification, and therefore uses a session.

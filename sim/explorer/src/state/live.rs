@@ -17,12 +17,11 @@ use crate::runtime::{HostResponse, ProcessInput};
 /// Returns whether a pending request is work that the program has initiated, such as a statement, a
 /// new connection, a reported event or a call to a service. Sleeps and other waits are not.
 fn is_activity(pending: &Pending) -> bool {
-    matches!(
-        pending.action,
-        Action::Run(..)
-            | Action::Connect
-            | Action::Local(ClientAction::Report(_) | ClientAction::Call(_))
-    )
+    match &pending.action {
+        Action::Run(..) | Action::Connect => true,
+        Action::Local(action) => action.is_effect(),
+        _ => false,
+    }
 }
 
 impl GlobalState {

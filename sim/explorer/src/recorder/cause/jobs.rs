@@ -223,10 +223,8 @@ impl<'a> Jobs<'a> {
     /// reports an event that contains the number of one of its jobs, that job is returned instead.
     fn in_hand(&self, step: usize) -> Option<Job> {
         let events = self.log.events;
-        let text = match events[step].action() {
-            Some(ClientAction::Report(text) | ClientAction::Call(text)) => &**text,
-            _ => "",
-        };
+        let effect = events[step].action().and_then(ClientAction::effect_text);
+        let text = effect.map_or("", |text| &**text);
         let words = text.split(|c: char| !c.is_alphanumeric());
         let numbers = BTreeSet::from_iter(words.filter_map(|word| word.parse::<Job>().ok()));
         let is_own = |at: usize| at <= step && process(&events[at]) == process(&events[step]);

@@ -261,9 +261,10 @@ fn find_effects<'a>(
             };
             effects.writes = committed().filter(differs).collect();
             let is_repeated = |step: &usize| {
-                matches!(log.events[*step].action(),
-                    Some(ClientAction::Report(text) | ClientAction::Call(text))
-                        if differences.events.contains(text))
+                let effect = log.events[*step]
+                    .action()
+                    .and_then(ClientAction::effect_text);
+                effect.is_some_and(|text| differences.events.contains(text))
             };
             effects.steps = (0..log.events.len()).filter(is_repeated).collect();
         }

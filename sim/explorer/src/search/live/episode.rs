@@ -662,9 +662,9 @@ impl<'a> Episode<'a> {
     pub(super) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let process = self.global.process_of(choice);
         let event = match self.global.action_of(choice) {
-            Some(Action::Local(ClientAction::Report(line) | ClientAction::Call(line))) => {
+            Some(Action::Local(action)) => action.effect_text().and_then(|line| {
                 places::site(self.global, choice).map(|site| (Arc::clone(line), site))
-            }
+            }),
             _ => None,
         };
         let has_rival = process.is_some_and(|process| self.has_rival(process));
