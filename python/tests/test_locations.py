@@ -191,7 +191,7 @@ with psycopg.connect(os.environ["DATABASE_URL"], autocommit={autocommit}) as con
         pytest.param("increment()", True, [], marks=pytest.mark.long),
     ],
 )
-def test_a_fix_warns_of_the_other_callers_of_a_getter(tmp_path, call, autocommit, helpers):
+def test_a_fix_warns_of_the_other_callers_of_a_helper(tmp_path, call, autocommit, helpers):
     (tmp_path / "program.py").write_text(HELPERS.format(call=call, autocommit=autocommit))
     (tmp_path / "schema.sql").write_text(SCHEMA)
     options = ["--setup=schema.sql", "--at-end=SELECT n FROM counter WHERE n < 2", "--fixes=auto"]

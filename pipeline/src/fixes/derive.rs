@@ -254,7 +254,7 @@ impl<'a> Deriver<'a> {
             action,
             begins: false,
             encloses: false,
-            getter: None,
+            helper: None,
             may_deadlock_on_gaps: false,
         }
     }
@@ -281,8 +281,8 @@ impl<'a> Deriver<'a> {
         (has_clear_end || !(begins || encloses)).then(|| Edit {
             begins,
             encloses,
-            getter: history
-                .getter(check, act)
+            helper: history
+                .helper(check, act)
                 .filter(|_| action == Action::Lock),
             ..self.edit(check, action)
         })

@@ -30,8 +30,8 @@ pub(super) struct Edit {
     pub(super) begins: bool,
     /// See [`Rewrite::encloses`].
     pub(super) encloses: bool,
-    /// See [`ChangedStatement::getter`].
-    pub(super) getter: Option<String>,
+    /// See [`ChangedStatement::helper`].
+    pub(super) helper: Option<String>,
     /// Whether the edit makes InnoDB lock gaps between index entries, on which two transactions
     /// can deadlock even if they work on different values.
     pub(super) may_deadlock_on_gaps: bool,
@@ -176,7 +176,7 @@ impl Candidate {
                 after: rewrite.after.map(str::to_owned),
                 adds_transaction: edit.begins || edit.encloses,
                 joins_transactions: edit.encloses,
-                getter: edit.getter.clone(),
+                helper: edit.helper.clone(),
             })
         };
         self.edits.iter().filter_map(describe).collect()

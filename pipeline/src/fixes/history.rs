@@ -223,7 +223,7 @@ impl<'a> History<'a> {
     /// Returns the name of the function that sends `check`, if that function has returned by the
     /// time of `act`. Such a function can have other callers that only read. Checking a fix does
     /// not run those callers.
-    pub(super) fn getter(&self, check: &Sent<'_>, act: &Sent<'_>) -> Option<String> {
+    pub(super) fn helper(&self, check: &Sent<'_>, act: &Sent<'_>) -> Option<String> {
         let reader = self.place(check)?;
         let mut running = self.stack(act).iter().chain(self.place(act));
         let is_running = running.any(|frame| frame.is_in_same_function(reader));

@@ -398,8 +398,8 @@ pub struct ChangedStatement {
     /// The name of the function that sends the query, if the fix adds a locking clause, and that
     /// function returns before the write. Such a helper may have other callers that run outside a
     /// transaction, so the report suggests a separate locking query.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub getter: Option<String>,
+    #[serde(rename = "getter", skip_serializing_if = "Option::is_none")]
+    pub helper: Option<String>,
 }
 
 /// The description of a [`Fix`] or of [`Unchecked`] advice.

@@ -157,8 +157,8 @@ impl Fix {
                  made there too."
             ));
         }
-        let getter = self.statements.iter().find_map(|s| s.getter.as_ref());
-        details.extend(getter.map(|name| {
+        let helper = self.statements.iter().find_map(|s| s.helper.as_ref());
+        details.extend(helper.map(|name| {
             format!(
                 "If `{name}` is also called outside transactions, leave it as it is, and repeat its \
                  check with a locking query inside the transaction."

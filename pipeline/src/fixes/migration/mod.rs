@@ -483,7 +483,7 @@ impl<'a> Migration<'a> {
             begins: matches!(action, Action::Surround(_, Some("COMMIT"))),
             action,
             encloses: false,
-            getter: None,
+            helper: None,
             may_deadlock_on_gaps: false,
         };
         let edits = vec![edit];
