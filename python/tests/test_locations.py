@@ -71,16 +71,21 @@ def found_lines(output):
     return found
 
 
-def output_of(directory, *command, **variables):
+def rowlock_run(directory, options, *command, **variables):
+    """Checks a command with ``rowlock run`` on `SCHEMA`, and returns the finished process."""
     (directory / "schema.sql").write_text(SCHEMA)
-    options = ["--setup=schema.sql", f"--never={NEVER}", "--format=json", "--steps"]
-    finished = subprocess.run(
-        [find_binary(), "run", *options, "--", *command],
+    return subprocess.run(
+        [find_binary(), "run", "--setup=schema.sql", *options, "--", *command],
         cwd=directory,
         env={**os.environ, **variables},
         capture_output=True,
         text=True,
     )
+
+
+def output_of(directory, *command, **variables):
+    options = [f"--never={NEVER}", "--format=json", "--steps"]
+    finished = rowlock_run(directory, options, *command, **variables)
     assert finished.returncode == 1, finished.stderr
     return finished.stdout
 
@@ -158,15 +163,9 @@ def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
     packages.mkdir()
     (packages / "helper.py").write_text(PYTHON.replace("sys.departs", "False"))
     (tmp_path / "program.py").write_text("import helper")
-    (tmp_path / "schema.sql").write_text(SCHEMA)
-    options = ["--setup=schema.sql", f"--never={NEVER}", "--fixes=never"]
-    finished = subprocess.run(
-        [find_binary(), "run", *options, "--", sys.executable, "program.py"],
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(packages)},
-        capture_output=True,
-        text=True,
-    )
+    options = [f"--never={NEVER}", "--fixes=never"]
+    command = [sys.executable, "program.py"]
+    finished = rowlock_run(tmp_path, options, *command, PYTHONPATH=str(packages))
     assert " helper.py:6 " in finished.stdout
 
 
@@ -193,10 +192,8 @@ with psycopg.connect(os.environ["DATABASE_URL"], autocommit={autocommit}) as con
 )
 def test_a_fix_warns_of_the_other_callers_of_a_helper(tmp_path, call, autocommit, helpers):
     (tmp_path / "program.py").write_text(HELPERS.format(call=call, autocommit=autocommit))
-    (tmp_path / "schema.sql").write_text(SCHEMA)
-    options = ["--setup=schema.sql", "--at-end=SELECT n FROM counter WHERE n < 2", "--fixes=auto"]
-    command = [find_binary(), "run", *options, "--", sys.executable, "program.py"]
-    report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
+    options = ["--at-end=SELECT n FROM counter WHERE n < 2", "--fixes=auto"]
+    report = rowlock_run(tmp_path, options, sys.executable, "program.py").stdout
     assert "fix: add FOR UPDATE" in report
     assert re.findall(r"If `(\w+)` is also called outside transactions", report) == helpers
 
@@ -341,15 +338,8 @@ def test_a_statement_that_only_a_package_sends_is_shown_at_the_view(tmp_path):
 def blamed_lines(tmp_path, source):
     """Returns the lines of the check and the act in a race of the function `add` of a module."""
     (tmp_path / "program.py").write_text(source)
-    (tmp_path / "schema.sql").write_text(SCHEMA)
-    options = ["--setup=schema.sql", "--format=json", "--fixes=never"]
     command = [sys.executable, "-c", "import program; program.add()"]
-    finished = subprocess.run(
-        [find_binary(), "run", *options, "--", *command],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-    )
+    finished = rowlock_run(tmp_path, ["--format=json", "--fixes=never"], *command)
     objects = map(json.loads, finished.stdout.splitlines())
     blame = next(each["blame"][0] for each in objects if each.get("blame"))
     return {role: blame[role]["location"]["line"] for role in ("check", "act")}
