@@ -581,6 +581,28 @@ fn a_finding_says_how_its_race_came_about() {
 }
 
 #[test]
+fn the_further_harm_of_a_finding_is_named_in_words() {
+    for (is_call, words) in [
+        ([false, false], "the status of a response"),
+        ([false, true], "the result of a request or call"),
+        ([true, true], "the result of a call"),
+    ] {
+        let found = |kind, table| occurrence(kind, table, Some((3, "bill")));
+        let mut milder = found(FindingKind::Lost, "user");
+        milder.finding.subjects.insert(Subject::Status);
+        let mut other = race(&["POST /a", "POST /b"], vec![milder]);
+        other.race.basis.is_call = is_call;
+        let shown = race(&["POST /a"], vec![found(FindingKind::Twice, "account")]);
+        let scan = scan_of(vec![shown, other]);
+        let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+        assert!(
+            text.contains(&format!("also affects: user, {words}\n")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn a_call_that_fails_is_not_said_to_have_a_status() {
     let mut failed = occurrence(FindingKind::Failed, "invoice", Some((3, "bill")));
     failed.answers = vec!["500".to_owned(), "203".to_owned()];

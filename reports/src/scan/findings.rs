@@ -26,6 +26,24 @@ impl Race {
             routes => routes.join(" with ") + &self.basis.qualifier(),
         }
     }
+
+    /// Names a part of this race's result for a reader, as in `the status of a response`. A direct
+    /// call has no response: its status and its body both encode its result.
+    fn describe(&self, subject: &Subject) -> String {
+        match subject {
+            Subject::Status | Subject::Body(_) if self.basis.is_call == [true, true] => {
+                "the result of a call".to_owned()
+            }
+            Subject::Status | Subject::Body(_) if self.basis.has_call() => {
+                "the result of a request or call".to_owned()
+            }
+            Subject::Status => "the status of a response".to_owned(),
+            Subject::Redirect => "the target of a redirect".to_owned(),
+            Subject::Body(None) => "the body of a response".to_owned(),
+            Subject::Body(Some(field)) => format!("the field `{field}` of a response"),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// One entry of a scan's report. It combines the violations (*occurrences*) of all races that have
@@ -276,16 +294,18 @@ impl<'a> Finding<'a> {
         Vec::from_iter(BTreeSet::from_iter(races.map(Race::name)))
     }
 
-    /// Returns the tables, columns and parts of responses that are wrong in other races of this
+    /// Names the tables, columns and parts of responses that are wrong in other races of this
     /// finding, but not in the race that is shown in detail.
     pub(super) fn other_subjects(&self) -> Vec<String> {
         let shown = &self.occurrence.finding.subjects;
-        let others = self
-            .others
-            .iter()
-            .flat_map(|(_, other)| &other.finding.subjects);
-        let others = BTreeSet::from_iter(others.filter(|subject| !shown.contains(subject)));
-        others.into_iter().map(ToString::to_string).collect()
+        let mut others = BTreeSet::new();
+        for (race, other) in &self.others {
+            for subject in other.finding.subjects.difference(shown) {
+                // Tables come first, because they matter more than a response.
+                others.insert((subject.table().is_none(), race.race.describe(subject)));
+            }
+        }
+        others.into_iter().map(|(_, name)| name).collect()
     }
 
     /// Returns a remark on whether a real database server has confirmed the finding, and the status
