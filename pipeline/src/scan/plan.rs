@@ -627,16 +627,21 @@ pub(super) mod tests {
     #[test]
     fn the_report_says_if_there_are_too_many_requests_to_keep() {
         let options = ScanOptions::default();
-        let mut planner = Planner::new(&options);
-        for number in 0..=pairs::KEPT_MAX {
-            planner.plan(test(&[(
-                "POST",
-                &format!("/{number}"),
-                "INSERT INTO note VALUES (1)",
-            )]));
+        for (method, noun) in [("POST", "request"), ("call", "direct call")] {
+            let mut planner = Planner::new(&options);
+            for number in 0..=pairs::KEPT_MAX {
+                planner.plan(test(&[(
+                    method,
+                    &format!("/{number}"),
+                    "INSERT INTO note VALUES (1)",
+                )]));
+            }
+            let notes = planner.report(&[]).notes.concat();
+            assert!(
+                notes.contains(&format!("later tests: 1 {noun},")),
+                "{notes}"
+            );
         }
-        let notes = planner.report(&[]).notes.concat();
-        assert!(notes.contains("later tests: 1 request,"), "{notes}");
     }
 
     #[test]

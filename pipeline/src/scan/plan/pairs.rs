@@ -93,9 +93,11 @@ pub(super) struct Pairs {
     /// A cache of the parsed rows of the kept requests, keyed by their
     /// [fingerprint](State::fingerprint), since parsing is slow.
     contents: BTreeMap<u64, Weak<Contents>>,
-    /// The number of requests that are no longer kept for races against later tests, because
+    /// The number of HTTP requests that are no longer kept for races against later tests, because
     /// [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`] was exceeded.
-    dropped: u64,
+    dropped_requests: u64,
+    /// The number of direct calls that are no longer kept, for the same reasons.
+    dropped_calls: u64,
     /// For each route, the reads and writes of its latest request that has changed rows. Direct
     /// calls and `GET`, `HEAD` and `OPTIONS` requests are not included. This is used to report
     /// routes that share data but were never raced together.
@@ -254,7 +256,7 @@ impl Pairs {
     /// a limit, the oldest requests for which a similar later one exists are evicted first.
     pub(super) fn end_test(&mut self) {
         self.current.clear();
-        for new in self.fresh.drain(..) {
+        for new in std::mem::take(&mut self.fresh) {
             self.kept.retain(|old| {
                 old.identity != new.identity
                     || old.candidate.request.environment != new.candidate.request.environment
@@ -265,8 +267,7 @@ impl Pairs {
             });
             let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
             if let Some(oldest) = alike.rev().nth(KEPT_ALIKE_MAX - 1) {
-                self.dropped += 1;
-                self.kept.remove(oldest);
+                self.evict(oldest);
             }
             self.kept.push(new);
         }
@@ -276,8 +277,16 @@ impl Pairs {
                 later.any(|other| other.identity == self.kept[*at].identity)
             };
             let oldest = (0..self.kept.len()).find(is_repeated).unwrap_or(0);
-            self.dropped += 1;
-            self.kept.remove(oldest);
+            self.evict(oldest);
+        }
+    }
+
+    /// Removes the kept request with the index `at`, and counts it for the report.
+    fn evict(&mut self, at: usize) {
+        if self.kept.remove(at).candidate.request.is_call() {
+            self.dropped_calls += 1;
+        } else {
+            self.dropped_requests += 1;
         }
     }
 
@@ -442,12 +451,18 @@ impl Pairs {
     /// `unraced` has the pairs that were planned without knowing whether both requests can start
     /// from the same rows, and then had to be skipped, each with its reason.
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
-        let dropped = (self.dropped > 0).then(|| {
+        let counts = [
+            (self.dropped_requests, "request"),
+            (self.dropped_calls, "direct call"),
+        ];
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        let counts = Vec::from_iter(counts.map(|(count, noun)| pluralize(count, noun)));
+        let dropped = (!counts.is_empty()).then(|| {
             format!(
                 "Not raced against the requests of later tests: {}, because the scan keeps at \
-                 most {KEPT_ALIKE_MAX} similar requests for that purpose, and {KEPT_MAX} in all. \
+                 most {KEPT_ALIKE_MAX} similar ones for that purpose, and {KEPT_MAX} in all. \
                  To race them, scan fewer tests or routes at a time.",
-                pluralize(self.dropped, "request")
+                counts.join(" and ")
             )
         });
         let apart = self.apart().map(|(_, remark)| remark);
