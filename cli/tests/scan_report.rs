@@ -893,7 +893,7 @@ fn a_pass_counts_the_pairs_of_routes_that_were_not_raced() {
             ..scan_of(vec![race(&["POST /a"], Vec::new())])
         };
         let json = formats::json(&Findings::new(&scan, &policy(Vec::new())), 0);
-        let expected = format!("{start} 2 pairs of routes that share data");
+        let expected = format!("{start} a total of 2 pairs of routes, which the notes describe");
         assert!(json.contains(&expected), "{json}");
     }
 }

@@ -522,7 +522,9 @@ fn bound(findings: &Findings<'_>) -> String {
     }
     if let count @ 1.. = findings.scan.unraced_pairs {
         let pairs = pluralize(count as u64, "pair");
-        unraced.push(format!("{pairs} of routes that share data"));
+        unraced.push(format!(
+            "a total of {pairs} of routes, which the notes describe"
+        ));
     }
     let unraced = match unraced.join(", and ") {
         list if list.is_empty() => list,
