@@ -297,14 +297,21 @@ impl ScanDisplay {
 }
 
 /// Returns the words that follow the count in a line of progress, such as `, about 3 min left`.
+/// They name the time limit instead if there is no estimate yet, or if the limit comes first.
 fn time_left(progress: ScanProgress) -> String {
-    match progress.remaining.map(|time| time.as_secs()) {
-        None if progress.tests_left > 0 => {
+    let rounded = |time: Duration| match time.as_secs() {
+        seconds @ ..90 => format!("{} s", seconds.max(1).next_multiple_of(5)),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    };
+    match (progress.estimate, progress.budget_left) {
+        (Some(estimate), budget) if budget.is_none_or(|budget| estimate < budget) => {
+            format!(", about {} left", rounded(estimate))
+        }
+        (_, Some(budget)) => format!(", {} until the time limit", rounded(budget)),
+        _ if progress.tests_left > 0 => {
             format!(", {} left", pluralize(progress.tests_left as u64, "test"))
         }
-        None => String::new(),
-        Some(seconds @ ..90) => format!(", about {} s left", seconds.max(1).next_multiple_of(5)),
-        Some(seconds) => format!(", about {} min left", seconds.div_ceil(60)),
+        _ => String::new(),
     }
 }
 
@@ -377,6 +384,24 @@ mod tests {
         let tick = move || sender.send(()).unwrap();
         let work = || ticks.iter().take(2).count();
         assert_eq!(repeat_during(Duration::from_millis(1), tick, work), 2);
+    }
+
+    #[test]
+    fn the_time_limit_of_a_scan_is_not_presented_as_an_estimate() {
+        for (estimate, budget, expected) in [
+            (None, Some(120), ", 2 min until the time limit"),
+            (Some(300), Some(120), ", 2 min until the time limit"),
+            (Some(28), Some(120), ", about 30 s left"),
+            (Some(300), None, ", about 5 min left"),
+            (None, None, ""),
+        ] {
+            let progress = ScanProgress {
+                estimate: estimate.map(Duration::from_secs),
+                budget_left: budget.map(Duration::from_secs),
+                ..ScanProgress::default()
+            };
+            assert_eq!(time_left(progress), expected);
+        }
     }
 
     fn activity_with_advice() -> Activity {

@@ -142,9 +142,11 @@ pub struct ScanProgress {
     /// The number of tests that are still to come in the current run of the test suite. Each may
     /// add races.
     pub tests_left: usize,
-    /// An estimate of the time until the scan ends. It is `None` while there is not enough data for
-    /// one.
-    pub remaining: Option<Duration>,
+    /// An estimate of the time that the remaining races need, regardless of the time limit. It is
+    /// `None` while there is not enough data for one.
+    pub estimate: Option<Duration>,
+    /// The time that is left until the scan reaches its time limit, if it has one.
+    pub budget_left: Option<Duration>,
 }
 
 /// What `rowlock scan --server` is doing before its races begin.

@@ -370,13 +370,13 @@ impl Queue {
         let left = self.waiting.len() + self.running.len();
         let mean = self.finished_time.checked_div(self.finished);
         let estimate = mean.map(|mean| mean * left.div_ceil(workers) as u32);
-        let estimate = estimate.filter(|_| self.tests_left == 0);
         ScanProgress {
             done: self.planned - left,
             begun: self.count(Priority::is_resumed),
             planned: self.planned,
             tests_left: self.tests_left,
-            remaining: estimate.into_iter().chain(self.budget_left(now)).min(),
+            estimate: estimate.filter(|_| self.tests_left == 0),
+            budget_left: self.budget_left(now),
         }
     }
 }

@@ -299,22 +299,20 @@ fn a_race_that_reaches_the_deadline_has_not_yielded() {
 }
 
 #[test]
-fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
+fn the_estimate_is_the_time_of_the_races_left_once_all_are_planned() {
     let now = Instant::now();
-    for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 2)] {
+    for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 5)] {
         let mut queue = queue(budget, Wait::ForEnd, "probe a b c d");
         let assignment = queue.start(now).unwrap().1;
         queue.end_probe(assignment, vec![spec("e")], now + MINUTE);
         let progress = queue.progress(workers, now);
         assert_eq!(
-            (progress.done, progress.planned, progress.remaining),
+            (progress.done, progress.planned, progress.estimate),
             (1, 6, Some(minutes * MINUTE))
         );
+        assert_eq!(progress.budget_left, budget.map(|all| all - MINUTE));
         queue.tests_left = 1;
-        assert_eq!(
-            queue.progress(workers, now).remaining,
-            queue.budget_left(now)
-        );
+        assert_eq!(queue.progress(workers, now).estimate, None);
     }
 }
 
