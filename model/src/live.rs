@@ -12,7 +12,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::inconclusive::QueryCoverage;
-
 use crate::scope::{counted, duration_text};
 
 /// The default number of episodes (random batches of jobs and faults) with which a worker that

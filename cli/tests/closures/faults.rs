@@ -45,7 +45,10 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
 fn exiting_releases_locks_but_counts_as_a_leak() {
     let lockers = script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
     lockers.assert_violated("no leak");
-    lockers.never(RUNS_ONCE, RUNS_TWICE).assert_holds();
+    // Any stated property replaces the check for leaks. The workers write no table, so it reads none.
+    lockers
+        .never("no row", "SELECT 1 WHERE false")
+        .assert_holds();
 }
 
 #[test]

@@ -150,7 +150,11 @@ fn parse_row(row: &[Value], dialect: Dialect) -> Option<Definition> {
     let parent = TableName::new(optional(6), text(7));
     let sql = optional(3).map(|sql| match dialect {
         Dialect::Postgres | Dialect::Sqlite => Arc::from(sql),
-        Dialect::MySql | Dialect::MariaDb => without_mysql_quotes(sql).into(),
+        // It is not certain where the strings of this text end, so both readings are analyzed. The
+        // second alone would miss an `UPDATE` after a comment that ends with a word such as `key`.
+        Dialect::MySql | Dialect::MariaDb => {
+            format!("{sql}\n;{}", without_mysql_quotes(sql)).into()
+        }
     });
     let action = |at: usize| match text(at) {
         "NO ACTION" | "RESTRICT" => KeyAction::Check,

@@ -51,7 +51,10 @@ mod tests {
         statements.record(1, &"other".into());
         statements.retain_open(|_| true);
         statements.commit(0);
-        assert_eq!(statements.committed, ["work".into()].into());
+        assert_eq!(
+            statements.committed,
+            BTreeSet::from([Arc::<str>::from("work")])
+        );
         assert_eq!(statements.sent.len(), 3);
     }
 }
