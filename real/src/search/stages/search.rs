@@ -351,6 +351,10 @@ impl<'a> Search<'a> {
     /// is allowed to fail. Such a request probably has a wrong path or lacks a login, so the search
     /// has not tested the intended code.
     fn rejected_request(&self) -> Option<String> {
+        // The search does not start if no serial order ends.
+        if self.counts.executions == 0 {
+            return None;
+        }
         let SearchOptions { case, test, .. } = self.options;
         // A recorded request cannot have a mistyped path. It may have been rejected in its test
         // too, or the initial rows may already include its work.
