@@ -267,8 +267,9 @@ impl fmt::Display for VacuousReason {
                 return write!(
                     f,
                     "`{}` was never exercised: {}, which its query reads; if that is intended, \
-                     show that the work was done, with a `sometimes` condition or with an \
-                     `at_end` query that returns the unfinished work",
+                     show that the work was done, with an `at_end` query that returns the \
+                     unfinished work, an event that must occur at least once, or a `sometimes` \
+                     condition",
                     query.name,
                     query.describe_unwritten()
                 );

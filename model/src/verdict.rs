@@ -276,9 +276,9 @@ impl From<Violation> for Verdict {
 }
 
 impl Verdict {
-    /// Returns whether the verdict is `holds`, or is `vacuous` only because a property restricts
-    /// something that never occurred: an event, or a write to the tables of its query.
-    pub fn holds_or_lacks_event(&self) -> bool {
+    /// Returns whether the verdict is `holds`, or is `vacuous` only because the subject of a property
+    /// never occurred: an event, or a write to the tables of its query.
+    pub fn holds_or_lacks_subject(&self) -> bool {
         matches!(
             self,
             Verdict::Holds

@@ -160,7 +160,7 @@ impl<'a> Server<'a> {
         let found = &mut result.exploration;
         if bounds.delays.is_some()
             || !result.has_read_clock
-            || !found.verdict.holds_or_lacks_event()
+            || !found.verdict.holds_or_lacks_subject()
         {
             return Ok(result);
         }
@@ -194,7 +194,7 @@ impl<'a> Server<'a> {
     /// that may have a race inside it, which only the simulator can explore.
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();
-        let has_passed = found.verdict_without_violations().holds_or_lacks_event();
+        let has_passed = found.verdict_without_violations().holds_or_lacks_subject();
         if let Some(race) = inner_race.filter(|_| has_passed && self.wants_preemptions()) {
             // If the search moved here from the simulator, which would have explored this race, the
             // result is incomplete. A user who asked for a real server has accepted that limit, and
@@ -220,7 +220,7 @@ impl<'a> Server<'a> {
             ))
         };
         match found.verdict {
-            _ if found.verdict.holds_or_lacks_event() => found.verdict = partial("violation"),
+            _ if found.verdict.holds_or_lacks_subject() => found.verdict = partial("violation"),
             Verdict::Violated(_) | Verdict::Review(_) if has_passed => {
                 found.remainder = partial("other violation").into()
             }

@@ -254,7 +254,7 @@ impl<'t> Trier<'t> {
             // An event that a property counts, or a write to the tables of its query, may never
             // occur. That is acceptable here, because it may have occurred only as a result of the
             // race.
-            _ if found.verdict.holds_or_lacks_event() => {
+            _ if found.verdict.holds_or_lacks_subject() => {
                 if !self.has_enough_delays(&found) {
                     return Err(Rejection::CutShort);
                 }

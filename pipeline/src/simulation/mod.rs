@@ -240,7 +240,7 @@ fn check_on(
     complete_scope(&mut exploration, case);
     if exploration
         .verdict_without_violations()
-        .holds_or_lacks_event()
+        .holds_or_lacks_subject()
         && let Some(reason) = record.borrow().unexercised_property(case)
     {
         let violations = exploration.take_violations();

@@ -48,11 +48,11 @@ pub(super) fn conclude(
         }
     }
     exploration.counts.program_runs = seeds.runs();
-    if exploration.verdict.holds_or_lacks_event() && seeds.is_comparison_unfinished() {
+    if exploration.verdict.holds_or_lacks_subject() && seeds.is_comparison_unfinished() {
         exploration.verdict =
             Verdict::stopped("stopped before the programs had been tried with other random seeds");
     }
-    if exploration.verdict.holds_or_lacks_event()
+    if exploration.verdict.holds_or_lacks_subject()
         && options.may_cross_check
         && cross_check_obstacle(case, &exploration.scope).is_none()
     {

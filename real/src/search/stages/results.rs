@@ -178,7 +178,7 @@ impl<'a> StageResults<'a> {
         let found = Vec::from_iter(self.findings.violations().cloned());
         // A candidate fix is accepted even if an event that a property counts never occurs, so that
         // verdict gets the same counts and notes as `holds`.
-        let may_pass = exploration.verdict.holds_or_lacks_event();
+        let may_pass = exploration.verdict.holds_or_lacks_subject();
         // The case also passes if its author accepts the findings that are for review.
         if may_pass && found.iter().all(Violation::is_for_review) {
             exploration.counts.orders = Some(self.search.unfolding.order_count());
