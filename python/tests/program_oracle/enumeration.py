@@ -35,22 +35,19 @@ Outcomes = dict[str, list[str]]
 class Delay(Enum):
     """The ways in which one request can be slow, while other processes continue."""
 
-    STATEMENT = "reaches the server late"
-    """Time passes and timers fire before the server executes the request. This includes a pause
-    of the process before the request, and a late start."""
-    REPLY = "takes effect, but its reply is slow"
-    """Time passes and timers fire between the execution of the request and its reply."""
+    SLOW = "is slow"
+    """Time passes and timers fire before the server executes the request and replies. This includes
+    a pause of the process before the request, and a late start."""
     OVERTAKEN = "is overtaken"
     """No time passes, but the process gets the replies to its later requests first."""
 
 
 class Held(NamedTuple):
-    """The request that is being delayed. `reply` is known if the delay is that of the reply."""
+    """The request that is being delayed."""
 
     process: int
     request: Request
     delay: Delay
-    reply: Reply | str | None = None
 
 
 class Orphan(NamedTuple):
@@ -191,10 +188,6 @@ class Runs(ABC):
 
     def _deliver(self, state: State, connection: int, reply: Reply | str) -> State:
         process, number = divmod(connection, 2)
-        held = state.held
-        if held and held.delay is Delay.REPLY:
-            if _connection(held.process, held.request) == connection:
-                return state._replace(held=held._replace(reply=reply))
         is_pooled = self._pair.family == "pooler"
         if is_pooled and state.sessions[connection] not in state.database.in_transaction:
             state = state._replace(sessions=_with(state.sessions, connection, None))
@@ -308,7 +301,7 @@ class BoundedRuns(Runs):
         yield from self._server_moves(state, victims[-1:] if is_on_server else victims)
         yield from self._faults(state)
         if state.held:
-            yield ("the delay ends",), self._release(state)
+            yield ("the delay ends",), state._replace(held=None)
         elif state.delays:
             for process, request in ready:
                 yield from self._delays(state, process, request)
@@ -330,24 +323,12 @@ class BoundedRuns(Runs):
             return
         kinds = []
         if self._pair.family in ("leases", "sleeps", "idle", "timeouts"):
-            kinds += [Delay.STATEMENT, Delay.REPLY] if request.sql else [Delay.STATEMENT]
+            kinds.append(Delay.SLOW)
         if len(state.instances[process].requests) > 1:
             kinds.append(Delay.OVERTAKEN)
         for delay in kinds:
             after = state._replace(delays=state.delays - 1, held=Held(process, request, delay))
-            if delay is Delay.REPLY:
-                after = self._execute(after, _connection(process, request), request)
-                if after.held.reply is None:
-                    continue
-                after = self._note_deadlines(after)
             yield ("ab"[process], request, delay.value), after
-
-    def _release(self, state: State) -> State:
-        process, request, _, reply = state.held
-        state = state._replace(held=None)
-        if reply is None:
-            return state
-        return self._deliver(state, _connection(process, request), reply)
 
     def _wait(self, state: State) -> Iterator[Move]:
         """Yields the advance of the clock to the next timer or, during a delay, deadline."""
@@ -367,7 +348,7 @@ class BoundedRuns(Runs):
 
 
 class UnboundedRuns(Runs):
-    """The runs that can occur if any request, reply or timer may be late.
+    """The runs that can occur if any request or timer may be late.
 
     The length of a timer then matters only to programs that read the clock. For those, `delays`
     limits how often the clock jumps past a deadline.
