@@ -153,8 +153,9 @@ impl Leftover {
 }
 
 impl Exploration {
-    /// Records what the search has left out, and weakens its result accordingly. Call this before
-    /// [`add_violations`](Self::add_violations).
+    /// Records what the search has left out, and weakens its result accordingly. A leftover that
+    /// rules out `holds` must be added before the [violations](Self::add_violations) that the search
+    /// has continued past, since it also weakens the verdict that remains without them.
     ///
     /// The first of `leftovers` that [rules out `holds`](Leftover::rules_out_holds) makes the verdict
     /// `incomplete`, and its notes replace all others. If there is none, a verdict without a
