@@ -305,6 +305,7 @@ impl StateAbstraction {
         {
             let conn = &global.state.connections[conn];
             (conn.client as u8, conn.in_flight, conn.late.is_some()).hash(&mut digest);
+            conn.is_held_back.hash(&mut digest);
         }
         digest.finish128()
     }

@@ -338,7 +338,7 @@ impl ActiveExploration {
         }
     }
 
-    /// Adds notes on how delays (pauses of a program, or replies that overtake others) have
+    /// Adds notes on how delays (pauses of a program, or statements that are held back) have
     /// affected the result, such as the advice to allow fewer of them if the search reached a
     /// limit. For a counterexample, it first tries to shorten the longest clock advance, and then
     /// notes the longest pause.

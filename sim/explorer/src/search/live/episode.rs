@@ -674,7 +674,7 @@ impl<'a> Episode<'a> {
         self.tally.steps += 1;
         self.global.apply(choice)?;
         let has_written = self.global.write_count() > commits;
-        if let Some(producer) = process.filter(|own| self.deployment.producer == Some(*own)) {
+        if let Some(producer) = process.filter(|_| process == self.deployment.producer) {
             self.track_producer(producer, has_written)?;
         }
         self.checks.check_after_step(self.global, Some(committed))?;

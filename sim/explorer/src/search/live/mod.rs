@@ -216,6 +216,7 @@ impl<'a> SeriesRun<'a> {
         // An interrupt also ends the programs, which is not their fault.
         let leftover = self.programs().find_map(LiveProgram::leftover);
         let leftover = leftover.filter(|_| !interrupt::is_pending());
+        // A job in doubt is no sign of late timers, so a higher maximum delay would not help.
         let punctual_episodes = tally.counts.episodes + tally.jobs_in_doubt;
         let mut counts = self.run.counts();
         let verdict = match halt {
