@@ -113,9 +113,9 @@ pub(crate) struct Args {
     drops: u8,
     /// Maximum number of delays in one run. Delays find bugs with timeouts and expiring leases. A
     /// delay is a pause of an instance, as in a long garbage collection; a reply so slow that the
-    /// instance's own timeout fires; or a reply that arrives before the reply to an earlier
-    /// statement of the same instance [default: 1, and more if the search stays short; on SQLite, 1
-    /// if something can expire, such as a lease]
+    /// instance's own timeout fires; or a statement that later statements of the same instance
+    /// overtake [default: 1, and more if the search stays short; on SQLite, 1 if something can
+    /// expire, such as a lease]
     #[arg(long, value_name = "N")]
     delays: Option<u8>,
     /// Longest time for which a delay may pause an instance. The time is simulated, so the check

@@ -39,8 +39,8 @@
 //! - **A process crashes or pauses.** A crashed process counts as having run either fully or not at
 //!   all. For example, a transfer that is rolled back passes, but one that has only debited the
 //!   first account does not. Nor does a process count as not having run if it has committed its
-//!   update, and another process has overwritten that. After a pause, the serial runs with the same pause between two turns
-//!   count too, so a coupon may expire during the pause.
+//!   update, and another process has overwritten that. After a pause, the serial runs with the
+//!   same pause between two turns count too, so a coupon may expire during the pause.
 //! - **A generated value differs.** For example, it does not matter whether an order gets the key 1
 //!   or 2, as long as its items and its response refer to the same key.
 

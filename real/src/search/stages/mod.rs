@@ -10,7 +10,8 @@
 //! | 5 | [`try_fix`] | The verdict with a candidate fix applied |
 //!
 //! [`find_violations`] calls the first four. Its caller then derives candidate fixes from each
-//! cause, and tries them.
+//! cause, and tries them. After a pass on SQLite, [`find_expiry`] decides whether the search must be
+//! repeated with a delay.
 
 mod copies;
 mod counterexample;
