@@ -270,6 +270,7 @@ pub use rowlock_explorer::{
 };
 pub use rowlock_model::finding::{Finding, FindingKind, Subject};
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+pub use rowlock_model::leftover::{Leftover, LeftoverKind};
 pub use rowlock_model::note::{Note, NoteKind, Setting};
 pub use rowlock_model::plan::{
     PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan, UnexploredPlan,
