@@ -24,7 +24,7 @@ from enumeration import BoundedRuns, Outcomes, UnboundedRuns
 from generator import FAMILIES, Pair, candidates, family_of
 from instances import Instance
 from servers import SERVERS, Server
-from states import Database, Skipped
+from states import Database, Skipped, TooLarge
 
 SKIPPED_SHARE_MAX = 0.02
 """The check fails if it skips more than this share of the pairs, and more than one pair."""
@@ -36,6 +36,11 @@ _SECOND_SEARCH_STRIDE = 8
 # The number of ways in which the programs of a pair may run to their ends. Rowlock starts a program
 # twice for each, and that takes most of the time of a comparison.
 _ENDINGS_MAX = 12
+
+# The distinct steps of the database that may be needed for the required outcomes of a pair, and for
+# its possible ones. The first limit selects another pair, and the second skips the seed.
+_REQUIRED_STEPS_MAX = 250
+_POSSIBLE_STEPS_MAX = 5000
 
 
 class Expectation(NamedTuple):
@@ -63,35 +68,14 @@ class Comparison:
     def enumerate(self, seed: int) -> Expectation:
         """Returns the outcomes of the first pair of a seed that is worth a search.
 
-        The order of its statements must matter, and so must its fault or delay if its family has
-        one. It must also be small enough. Rowlock has no part in this choice.
-
         Raises:
             Skipped: If the outcomes cannot be enumerated.
         """
-        for pair in candidates(seed):
-            server = self._server(pair.database)
-            database = Database(server, pair)
-            instances = [Instance.first(pair, process) for process in (0, 1)]
-            bounded = BoundedRuns(pair, database, instances)
-            ordinary = bounded.outcomes(delays=0, faults=0)
-            if _is_too_large(pair, instances):
-                continue
-            required = bounded.outcomes(delays=1, faults=1)
-            rare = sorted(required.keys() - ordinary.keys())
-            needs_rare = pair.family not in ("plain", "server", "pooler")
-            if (
-                len(required) > 2
-                and (rare or not needs_rare)
-                and not _is_too_large(pair, instances)
-            ):
-                break
-        # During one pause, the clock can pass a deadline before the other process acts, during a
-        # sleep of that process, and after its end.
-        jumps = 2 + any("sleep" in source for source in pair.sources)
-        unbounded = UnboundedRuns(pair, database, instances).outcomes(jumps, faults=1)
+        server = self._server(family_of(seed)[1])
+        expectations = (_expectation(server, pair) for pair in candidates(seed))
+        expectation = next(filter(None, expectations))
         server.close_all()
-        return Expectation(pair, required, rare, sorted(required | unbounded))
+        return expectation
 
     def compare(self, expectation: Expectation) -> str | None:
         """Returns a description of Rowlock's disagreement with the enumeration, if there is one."""
@@ -130,9 +114,32 @@ class Comparison:
         return self._servers[database]
 
 
-def _is_too_large(pair: Pair, instances: list[Instance]) -> bool:
-    programs = instances[: len(pair.sources)]
-    return sum(program.count_endings() for program in programs) > _ENDINGS_MAX
+def _expectation(server: Server, pair: Pair) -> Expectation | None:
+    """Returns the outcomes of a pair, or `None` if the pair is too large or would test too little.
+
+    Rowlock has no part in this choice.
+    """
+    database = Database(server, pair, _REQUIRED_STEPS_MAX)
+    instances = [Instance.first(pair, process) for process in (0, 1)]
+    bounded = BoundedRuns(pair, database, instances)
+    try:
+        ordinary = bounded.outcomes(delays=0, faults=0)
+        required = bounded.outcomes(delays=1, faults=1)
+    except TooLarge:
+        return None
+    rare = sorted(required.keys() - ordinary.keys())
+    # The two serial orders alone give up to two outcomes.
+    is_useful = len(required) > 2 if pair.family in ("plain", "server", "pooler") else bool(rare)
+    endings = sum(program.count_endings() for program in instances[: len(pair.sources)])
+    if not is_useful or endings > _ENDINGS_MAX:
+        return None
+
+    database.steps_max = _POSSIBLE_STEPS_MAX
+    # During one pause, the clock can pass a deadline before the other process acts, during a sleep
+    # of that process, and after its end.
+    jumps = 2 + any("sleep" in source for source in pair.sources)
+    unbounded = UnboundedRuns(pair, database, instances).outcomes(jumps, faults=1)
+    return Expectation(pair, required, rare, sorted(required | unbounded))
 
 
 def _describe(problem: str, answer: checks.Answer, runs: Outcomes, possible: list[str]) -> str:

@@ -16,7 +16,7 @@ from client import Reply
 from generator import FAULTS, Pair
 from instances import ERROR, START, TIMER, Input, Instance, Request, time_of_day
 from servers import deadlocked
-from states import Database, DatabaseState, Skipped, Step
+from states import Database, DatabaseState, Step, TooLarge
 
 RUN_STATES_MAX = 300_000
 """The number of states of the programs and the database after which a pair is skipped."""
@@ -130,7 +130,7 @@ class Runs(ABC):
                 elif (outcome := _outcome(state)) not in outcomes:
                     outcomes[outcome] = _describe(origins, state)
                 if len(origins) > RUN_STATES_MAX:
-                    raise Skipped(f"the runs have more than {RUN_STATES_MAX} states")
+                    raise TooLarge(f"the runs have more than {RUN_STATES_MAX} states")
         return outcomes
 
     def _requests(self, state: State, process: int) -> Iterator[Request]:

@@ -166,11 +166,11 @@ class _Writer:
         elif self._database == "sqlite":
             # Rowlock runs both programs again for each order of their transactions.
             body += self._block(2 if name == "a" or self._family == "plain" else 1)
-        elif self._family in ("plain", "server"):
+        elif self._family == "plain":
             body += self._block(self._chance.randint(2, 4))
         elif self._family == "tasks":
             body += self._block(1)
-        elif self._family in ("leases", "kills", "drops", "sleeps"):
+        elif self._family in ("leases", "kills", "drops", "sleeps", "server"):
             body += self._block(2)
         else:
             body += self._block(self._chance.randint(2, 3))

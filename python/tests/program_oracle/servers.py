@@ -50,7 +50,7 @@ class Server(ABC):
 
     @abstractmethod
     def prepare(self, pair: Pair) -> None:
-        """Creates empty tables."""
+        """Makes sure that the tables exist, and that no session has a transaction."""
 
     @abstractmethod
     def execute(self, session: int, sql: str, values: tuple) -> Replies:
@@ -368,7 +368,7 @@ class MySql(_Daemon):
         )
         self._session_of = {threads[self._connections[each].thread_id()]: each for each in SESSIONS}
         self._used: set[int] = set()
-        self._has_inserted = True
+        self._has_inserted = False
 
     def _connect(self):
         return pymysql.connect(
@@ -384,8 +384,10 @@ class MySql(_Daemon):
         return error.args[0] in (1062, 1213, 1568, 3572)
 
     def prepare(self, pair):
-        super().prepare(pair)
-        self._has_inserted = False
+        # Creating the tables is slow, and `restore` leaves no trace of an earlier pair in them.
+        self.close_all()
+        if not self.query("SHOW TABLES"):
+            super().prepare(pair)
 
     def execute(self, session, sql, values):
         self._used.add(session)

@@ -12,12 +12,13 @@ from generator import Pair
 from instances import ERROR
 from servers import SESSIONS, Replies, Server, WouldWait, changes_session
 
-STEPS_MAX = 5000
-"""The number of distinct steps after which a pair is skipped."""
-
 
 class Skipped(Exception):
     """The outcomes of a pair cannot be enumerated, for the reason in the message."""
+
+
+class TooLarge(Skipped):
+    """The enumeration has reached a limit."""
 
 
 class Step(NamedTuple):
@@ -68,7 +69,9 @@ class DatabaseState:
 class Database:
     """The states of a server that the programs of one pair have reached."""
 
-    def __init__(self, server: Server, pair: Pair) -> None:
+    def __init__(self, server: Server, pair: Pair, steps_max: int) -> None:
+        self.steps_max = steps_max
+        """The number of distinct steps after which `after` raises `TooLarge`."""
         self._server = server
         self._states: dict[History, DatabaseState] = {}
         self._steps = 0
@@ -107,8 +110,8 @@ class Database:
 
     def _execute(self, state: DatabaseState, step: Step) -> tuple[DatabaseState, Replies] | None:
         self._steps += 1
-        if self._steps > STEPS_MAX:
-            raise Skipped(f"the database has more than {STEPS_MAX} distinct steps")
+        if self._steps > self.steps_max:
+            raise TooLarge(f"the database has more than {self.steps_max} distinct steps")
         self._go_to(state)
         self._current = None
         try:
