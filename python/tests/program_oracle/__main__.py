@@ -1,6 +1,6 @@
 """Compares the outcomes that Rowlock finds for random pairs of programs with a real database's.
 
-The script `run` in this directory starts this. "An independent oracle for programs" in
+The script `run` in this directory starts this module. "An independent oracle for programs" in
 docs/internals/soundness.md explains the method.
 """
 
@@ -20,7 +20,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 import checks
-from enumeration import BoundedRuns, Outcomes, UnboundedRuns
+from enumeration import BoundedRuns, Outcomes, UnboundedRuns, lacks_result
 from generator import FAMILIES, Pair, candidates, family_of
 from instances import Instance
 from servers import SERVERS, Server
@@ -33,8 +33,8 @@ SKIPPED_SHARE_MAX = 0.02
 # factor with that of the families, so each family has its turn.
 _SECOND_SEARCH_STRIDE = 8
 
-# The number of ways in which the programs of a pair may run to their ends. Rowlock starts a program
-# twice for each, and that takes most of the time of a comparison.
+# The number of sequences of replies and timers with which the programs of a pair may reach their
+# ends. Rowlock starts a program twice for each, and that takes most of the time of a comparison.
 _ENDINGS_MAX = 12
 
 # The distinct steps of the database that may be needed for the required outcomes of a pair, and for
@@ -86,11 +86,13 @@ class Comparison:
             named = {each: run for each, run in required.items() if f"`{each}`" in answer.report}
             return _describe(problem, answer, named, possible)
 
-        # The first search looks for an outcome in every state. So it cannot tell a crash from a
-        # process that has not finished yet, and its queries keep some reductions from applying.
-        if pair.family != "crashes" and pair.seed % _SECOND_SEARCH_STRIDE:
+        # The first search looks for an outcome in every state. So it cannot tell a process that a
+        # fault has kept from storing its results from one that has not finished yet, and its
+        # queries keep some reductions from applying.
+        unproven = list(filter(lacks_result, rare))
+        if not unproven and pair.seed % _SECOND_SEARCH_STRIDE:
             return None
-        outcome = random.Random(pair.seed).choice(rare or sorted(required))
+        outcome = random.Random(pair.seed).choice(unproven or rare or sorted(required))
         answer = self._check(checks.one_outcome, pair, outcome)
         if (answer.verdict, answer.property) != ("violated", outcome):
             problem = "Rowlock must find the forbidden outcome with its default bounds"
@@ -181,8 +183,10 @@ def _parse_arguments() -> argparse.Namespace:
         help="use only the seeds for this database; can be repeated",
     )
     arguments = parser.parse_args()
+    if arguments.pairs < 1:
+        parser.error("--pairs must be at least 1")
     if not any(_is_selected(arguments, seed) for seed in range(len(FAMILIES))):
-        parser.error("no such family runs on such a database")
+        parser.error("none of the selected families runs on a selected database")
     return arguments
 
 

@@ -1,4 +1,4 @@
-"""Lets Rowlock check a pair of programs. This is the only module that uses Rowlock."""
+"""Lets Rowlock check a pair of programs. No other module imports the package `rowlock`."""
 
 import functools
 import importlib

@@ -385,6 +385,11 @@ def _outcome(state: State) -> str:
     return " ".join(sorted([*state.lines, *rows]))
 
 
+def lacks_result(outcome: str) -> bool:
+    """Returns whether a process has no row in the table `result`, as in `b:1 t1=2 t2=1 u1=0`."""
+    return outcome.count(":") < len(_PROCESSES)
+
+
 def _describe(origins: dict, state: State) -> list[str]:
     """Returns the moves that have led to a state."""
 

@@ -37,17 +37,7 @@ FAMILIES = [
 ]
 """The seeds take turns with these combinations of a family of programs and a database.
 
-| Family                | Subject                                                          |
-| --------------------- | ---------------------------------------------------------------- |
-| plain                 | Statements and transactions only                                 |
-| server                | The same, but Rowlock searches on the real server                |
-| crashes, kills, drops | One fault of that kind                                           |
-| pooler                | The state of sessions, behind a pooler with two connections      |
-| leases                | Deadlines that are compared with the server's or client's clock  |
-| sleeps                | Sleeps between statements and in transactions                    |
-| idle                  | An idle periodic timer, and a long sleep before the work         |
-| timeouts              | Timeouts that abandon a statement, and change the later ones     |
-| tasks                 | A second task on a second connection, which can overtake the first |
+"An independent oracle for programs" in docs/internals/soundness.md describes the families.
 """
 
 FAULTS = ("crashes", "kills", "drops")
@@ -285,7 +275,7 @@ class _Writer:
         return lines
 
     def _timeout(self, probability: float) -> list[str]:
-        """Returns the arguments that give a statement the program's timeout, if it gets that."""
+        """Returns the argument for the program's only timeout, or none if it is not used here."""
         if not self._timeouts_left or not self._happens(probability):
             return []
         self._timeouts_left -= 1
