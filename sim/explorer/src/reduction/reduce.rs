@@ -36,7 +36,7 @@ use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
 use crate::state::object::ExplorerObject;
-use crate::state::trie::sole_statement;
+use crate::state::trie::{Action, Pending, sole_statement};
 use crate::state::visited::SleepSetId;
 
 /// The state-space reductions that the exhaustive search uses.
@@ -576,6 +576,14 @@ impl Reducer {
         let is_first = global.config.actors[process].is_external
             && node == global.config.initial_nodes[process];
         if is_first && budget.delays > 0 {
+            return false;
+        }
+        // A timeout of the program may fire before the reply, but only if the clock advances first.
+        let is_timeout = |pending: &Pending| match pending.action {
+            Action::Wake(wake) => global.is_timeout_of(process, wake),
+            _ => false,
+        };
+        if global.tries[trie].node(node).pending.iter().any(is_timeout) {
             return false;
         }
         let footprint = self.footprints.get(footprint_id);

@@ -127,7 +127,9 @@ impl GlobalState {
         statements.inspects_clock || self.config.time_use.iter().any(measures)
     }
 
-    fn is_timeout_of(&self, process: usize, wake: Wake) -> bool {
+    /// Returns whether a timer of a program is a timeout that the program handles, so that it may fire
+    /// before the reply for which the program waits.
+    pub(crate) fn is_timeout_of(&self, process: usize, wake: Wake) -> bool {
         self.time_use(process).timeouts.contains(&wake.wait)
     }
 
