@@ -1,8 +1,11 @@
 """Checks programs whose bug needs a pause before one particular statement."""
 
+import os
 import platform
 import select
+from datetime import datetime, timedelta, timezone
 
+import psycopg
 import pytest
 from pymysql.constants import COMMAND
 
@@ -27,3 +30,17 @@ def test_a_statement_that_no_other_process_can_see_can_time_out(rowlock):
     rowlock.on("sim:mysql").setup("CREATE TABLE log (is_late bool)").process(begin_with_timeout)
     rowlock.allow_no_contention().never("late", "SELECT 1 FROM log WHERE is_late")
     rowlock.assert_violated("late")
+
+
+def take_lease():
+    """Takes a lease of 30 seconds by its own clock, and then records whether that is still valid."""
+    with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
+        end = datetime.now(timezone.utc) + timedelta(seconds=30)
+        db.execute("UPDATE lease SET until = %s", [end])
+        db.execute("UPDATE lease SET is_lost = until < %s", [datetime.now(timezone.utc)])
+
+
+def test_the_first_statement_of_a_program_can_arrive_after_its_own_deadline(rowlock):
+    rowlock.setup("CREATE TABLE lease AS SELECT NULL::timestamptz AS until, false AS is_lost")
+    rowlock.process(take_lease).allow_no_contention().delays(1)
+    rowlock.never("lost", "SELECT 1 FROM lease WHERE is_lost").assert_violated("lost")

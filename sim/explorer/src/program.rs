@@ -114,6 +114,9 @@ pub struct TimeUse {
     pub reads_clock: bool,
     /// Whether the program sends timestamps to the database that may come from its own clock.
     pub sends_times: bool,
+    /// Whether the program has such a timestamp in its very first request. That request is then not
+    /// the same if it is slow as if the program starts late.
+    pub starts_with_time: bool,
     /// Whether the program behaves differently after it has been paused: it takes other actions, or
     /// sends other values. A difference in timestamps alone does not count.
     pub measures_time: bool,

@@ -252,10 +252,11 @@ impl GlobalState {
             Choice::Step(_, request) if self.timeout_of(process, request.0).is_some() => true,
             Choice::Step(..) if pause.is_held() || self.is_last_silent_timer_due(process) => false,
             // A program that is paused before its first step can either take that step late or
-            // start afresh now. The two differ only if it measures elapsed time, so otherwise only
-            // the late start is explored.
+            // start afresh now. The two differ only if it measures elapsed time or sends the time of
+            // its start in that step, so otherwise only the late start is explored.
             Choice::Step(..) if pause.is_paused() && self.late_start(process).is_some() => {
-                self.time_use(process).measures_time
+                let time_use = self.time_use(process);
+                time_use.measures_time || time_use.starts_with_time
             }
             Choice::Step(_, request) if self.is_delay(process, request.0) => self.can_afford(1),
             Choice::LoseConnection(_, request, _) if self.is_delay(process, request.0) => false,

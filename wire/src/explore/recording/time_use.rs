@@ -136,7 +136,10 @@ impl Recording {
             .any(|step| step.behavior.has_read_clock || !step.readings.is_empty());
         let seconds = self.time.seconds.iter().map(|limit| limit * SECOND);
         let durations = self.time.durations.iter().flatten().copied();
+        let first_nodes = self.nodes[ROOT].children.values();
+        let mut first_steps = first_nodes.filter_map(|id| self.nodes[*id].step.as_ref());
         TimeUse {
+            starts_with_time: first_steps.any(|step| !step.readings.is_empty()),
             reads_clock: self.steps().any(super::Step::uses_time),
             sends_times: reads_wall_clock && behaviors().flat_map(tokens_of).any(|t| is_time(&t)),
             measures_time: self.time.measures_time,
