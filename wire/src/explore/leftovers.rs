@@ -40,8 +40,11 @@ fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
         let horizon = duration_text(horizon.as_millis() as u64);
         all.push(clause(&format!("idle timers followed for {horizon}")));
     }
-    if any(|behavior| behavior.has_late_timer) {
-        all.push(clause("timers may fire late"));
+    if any(|behavior| behavior.has_late_timer) || recording.time.has_skipped_ticks.get() {
+        all.push(clause("periodic timers skip ticks"));
+    }
+    if recording.time.has_several_silent_timers.get() {
+        all.push(clause("no slow replies between idle timers"));
     }
     if any(|behavior| {
         behavior.is_between_requests

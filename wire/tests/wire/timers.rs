@@ -100,7 +100,7 @@ fn the_scope_states_how_long_the_timers_of_a_server_were_followed() {
     assert_eq!(exploration.verdict, Verdict::Holds);
     let scope = exploration.scope.to_string();
     assert!(scope.contains("idle timers followed for 1 h"), "{scope}");
-    assert!(scope.contains("timers may fire late"), "{scope}");
+    assert!(scope.contains("periodic timers skip ticks"), "{scope}");
 }
 
 /// Returns a program that sends a query with a timeout of 5 s, which only sets a flag. If the flag is
@@ -203,6 +203,30 @@ fn a_slow_reply_follows_a_silent_timeout_when_the_sleep_of_another_program_ends(
         ..Bounds::default()
     };
     assert_violated(&search(&[sleeper, waiter].map(Program::in_memory), bounds).verdict);
+}
+
+#[test]
+fn the_scope_states_that_no_reply_has_arrived_between_two_silent_timers() {
+    let scope_of = |start| {
+        search(&[Program::in_memory(start)], Bounds::default())
+            .scope
+            .to_string()
+    };
+    const HARMLESS: &str = "INSERT INTO log VALUES (0)";
+    let one = scope_of(|| impatient(HARMLESS, |_| {}));
+    assert!(
+        !one.contains("idle timers") && !one.contains("ticks"),
+        "{one}"
+    );
+    let two = scope_of(|| impatient(HARMLESS, |program| program.set_timeout("pool", seconds(8))));
+    assert!(two.contains("no slow replies between idle timers"), "{two}");
+    assert!(!two.contains("ticks"), "{two}");
+    let ticks = scope_of(|| {
+        impatient(HARMLESS, |program| {
+            program.set_interval("watchdog", seconds(1))
+        })
+    });
+    assert!(ticks.contains("periodic timers skip ticks"), "{ticks}");
 }
 
 #[test]

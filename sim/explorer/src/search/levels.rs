@@ -270,6 +270,11 @@ impl ActiveExploration {
         }
         for program in self.programs() {
             program.note_server(&*self.global.db);
+            // The examination of a program's timers may have followed the last search.
+            let last = found.as_mut();
+            let mut later = program.leftovers();
+            later.retain(|new| new.kind == LeftoverKind::Timers && !last.leftovers.contains(new));
+            last.add_leftovers(later);
         }
         // The search is repeated for each alternative query plan. With delays, that would be too
         // expensive.

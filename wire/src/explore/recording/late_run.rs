@@ -14,6 +14,7 @@ use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording, Step};
 use crate::explore::run::{Behavior, Run, Waking, last_silent_timer};
 use crate::explore::stop::Stop;
+use crate::explore::virtual_clock::coarse_duration;
 
 /// The maximum number of requests or timers that only maintain connections, such as pings, in one
 /// step of a run that repeats a recorded history with long pauses. Beyond it, the run counts as
@@ -101,6 +102,14 @@ impl<'a> LateRun<'a> {
                 Ok(follower.alignment.is_ahead())
             })?;
         let reaction = std::mem::replace(&mut follower.alignment.unpaired, earlier);
+        if sleep.has_late_timer {
+            recording.time.has_skipped_ticks.set(true);
+        }
+        if let [first, .., last] = sleep.silent_timers[..]
+            && coarse_duration(first) != coarse_duration(last)
+        {
+            recording.time.has_several_silent_timers.set(true);
+        }
         Ok((sleep.end == SleepEnd::Acted).then(|| TimerEffect {
             reaction,
             last_silent_timer: last_silent_timer(&sleep, recording.limits.max_delay),

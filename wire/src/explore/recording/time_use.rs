@@ -6,6 +6,7 @@
 //! allowed pause. If the program does the same, apart from the timestamps that it sends and the
 //! upkeep of its connections, the search need not explore pauses there.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 use rowlock_engine::database::Engine;
@@ -72,6 +73,12 @@ pub(in crate::explore) struct TimeFindings {
     /// Whether the program's behavior may also change at pause lengths that are not in `seconds`,
     /// because the bisection has given up or the program sends the elapsed time.
     pub(in crate::explore) has_more: bool,
+    /// Whether the clock has jumped over ticks of a periodic timer in a late run. A timeout that counts
+    /// those ticks has then not expired.
+    pub(in crate::explore) has_skipped_ticks: Cell<bool>,
+    /// Whether timers without a visible effect have expired at several times while a late run waited
+    /// for one reply. That reply has arrived only after all of them.
+    pub(in crate::explore) has_several_silent_timers: Cell<bool>,
     /// The [kinds of steps](Recording::occasion) that a late run has already tested with a pause.
     occasions: HashSet<u64>,
     /// The histories that need no further bisection of their pause, each identified by the hashes
