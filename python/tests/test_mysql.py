@@ -72,3 +72,9 @@ def test_a_fault_reaches_a_ping(rowlock, fault):
 def test_a_ping_fails_after_an_idle_timeout(rowlock):
     rowlock.on("sim:mysql").setup(SCHEMA).process(partial(run_both, idle_timeout=5))
     rowlock.allow_no_contention().never(*BOTH).assert_violated(BOTH[0])
+
+
+def test_a_pass_says_when_a_program_notices_a_terminated_session(rowlock):
+    rowlock.on("sim:mysql").setup(SCHEMA).process(partial(claim, lock="FOR UPDATE")).kills(1)
+    result = rowlock.allow_no_contention().never(*RUNS_ONCE).assert_holds()
+    assert "only when it next used that connection" in " ".join(result.report.split())

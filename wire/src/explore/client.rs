@@ -170,6 +170,12 @@ impl ExternalProgram for SharedRecording {
                  violation",
             ),
             (
+                recording.has_lost_session,
+                "learned that a session had ended only when it next used that connection, unless it \
+                 was listening there; code that reacts sooner, such as a handler for closed \
+                 connections, was not run",
+            ),
+            (
                 !rowlock_program::has_exact_idle_detection(),
                 "was assumed to be waiting whenever it had sent nothing for a moment, which may \
                  have been too early; only on Linux can Rowlock detect that exactly",
