@@ -363,10 +363,6 @@ class MySql(_Daemon):
         self.query("CREATE DATABASE test")
         for connection in [self._observer, *self._connections]:
             connection.select_db("test")
-        threads = dict(
-            self.query("SELECT processlist_id, thread_id FROM performance_schema.threads")
-        )
-        self._session_of = {threads[self._connections[each].thread_id()]: each for each in SESSIONS}
         self._used: set[int] = set()
         self._has_inserted = False
 
@@ -408,15 +404,15 @@ class MySql(_Daemon):
 
     def _are_all_blocked(self) -> bool:
         """Returns whether all unfinished statements wait for locks, without a deadlock."""
+        # The column with the requesting thread can name another thread, which has moved the lock.
         waits = self.query(
-            "SELECT requesting_thread_id, requesting_engine_transaction_id, "
-            "blocking_engine_transaction_id FROM performance_schema.data_lock_waits"
+            "SELECT requesting_engine_transaction_id, blocking_engine_transaction_id "
+            "FROM performance_schema.data_lock_waits"
         )
         graph: dict[int, set[int]] = {}
-        for _, waiter, blocker in waits:
+        for waiter, blocker in waits:
             graph.setdefault(waiter, set()).add(blocker)
-        waiting = {self._session_of[thread] for thread, _, _ in waits}
-        return waiting == self._running.keys() and not deadlocked(graph)
+        return len(graph) == len(self._running) and not deadlocked(graph)
 
     def close(self, session):
         # The rollback also discards a SET TRANSACTION that no transaction has followed.
