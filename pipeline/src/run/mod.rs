@@ -20,6 +20,7 @@ pub(crate) mod tasks;
 
 pub use rowlock_embedded::internals::{schedule_file, schedule_file_name};
 pub use rowlock_model::program::Supervision;
+pub use rowlock_program::Cost;
 pub use rowlock_reports::check::CaseReport;
 pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::json_schema;

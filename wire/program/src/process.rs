@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_supervisor::{Config, Supervisor};
+use rowlock_supervisor::{Config, Cost, Supervisor};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
@@ -193,6 +193,7 @@ impl Process {
             let pid = Pid::from_raw(supervisor.id()).expect("a process ID is positive");
             Ok((Leader::Traced(supervisor), pid))
         })?;
+        Cost::Start.count();
         Ok(Process::new(leader, tree, events))
     }
 

@@ -7,6 +7,8 @@ use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use rowlock_supervisor::Cost;
+
 /// How often to read the environment of a process that is in `execve`, a millisecond apart.
 const EXEC_RETRIES: u32 = 1_000;
 
@@ -38,6 +40,7 @@ impl ThreadId {
     }
 
     fn read(self, file: &str) -> Option<String> {
+        Cost::ThreadFile.count();
         read(&self.path(file))
     }
 
@@ -113,6 +116,7 @@ impl StatFiles {
         // follow, so the last `)` among them ends the name.
         let mut start = [0; 32];
         let mut usage = [0; 64];
+        Cost::ThreadFile.count();
         self.0[0].read_at(&mut start, 0)?;
         let name_end = start.iter().rposition(|byte| *byte == b')');
         match name_end.and_then(|end| start.get(end + 2)) {
@@ -120,6 +124,7 @@ impl StatFiles {
             Some(b'Z' | b'X') | None => return Err(ErrorKind::NotFound.into()),
             Some(_) => return Ok(None),
         }
+        Cost::ThreadFile.count();
         self.0[1].read_at(&mut usage, 0)?;
         match usage[0] {
             b'1'..=b'9' => Ok(Some(usage)),

@@ -15,6 +15,7 @@
 //! through system calls that validate the addresses, so nothing that a program does can affect the
 //! memory of this process.
 
+mod cost;
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 #[path = "linux/mod.rs"]
 mod platform;
@@ -32,6 +33,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+pub use cost::Cost;
 pub use platform::{Layer, Supervisor, View, can_confine};
 pub use sys::inherit_descriptor;
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::input;
 use rowlock_pipeline::report::{CaseReport, ProblemKind, RunReport, Status};
-use rowlock_pipeline::run::{Failure, Origin, Suite, SuiteEvent};
+use rowlock_pipeline::run::{Cost, Failure, Origin, Suite, SuiteEvent};
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -79,6 +79,15 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
+/// Prints what the programs of all cases have cost, if any has run. The line goes to standard error,
+/// so that it can accompany every format.
+fn report_costs(output: &Output) {
+    if Cost::ALL.iter().any(|cost| cost.total() > 0) {
+        let totals = Cost::ALL.map(|cost| format!("{} {}", cost.label(), cost.total()));
+        output.error_line(&format!("cost of programs: {}", totals.join(", ")));
+    }
+}
+
 /// Runs a suite and prints the results.
 pub(super) fn report(
     suite: Suite<'_>,
@@ -117,6 +126,9 @@ pub(super) fn report(
         })
     })?;
     progress.clear();
+    if config.options.timings {
+        report_costs(output);
+    }
     if report.unchecked > 0 {
         let left = report.unchecked;
         let message = format!("interrupted: {left} of {all} cases were not checked");

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 
 use super::memory::{TIMESPEC, TIMEVAL};
 use super::tracer::{Answer, Call, OnExit, State};
-use crate::sys;
+use crate::{Cost, sys};
 
 /// The reading of the monotonic clock at the start.
 const BOOT: Duration = Duration::from_secs(100_000);
@@ -427,6 +427,7 @@ impl State {
         let Some((deadline, timer)) = self.next_timer() else {
             return;
         };
+        Cost::Timer.count();
         let is_in_millis = |tid: Pid| match self.threads[&tid].pending {
             Some((_, OnExit::EndWait(wait))) => matches!(wait.timeout, Timeout::Millis(_)),
             _ => false,

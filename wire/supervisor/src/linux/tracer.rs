@@ -30,7 +30,7 @@ use super::sqlite::separate_connection;
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
 use super::timerfd::TimerPipe;
 use super::turns::{Scheduling, Turn};
-use crate::{Attempt, Config, Target, Usage, sys};
+use crate::{Attempt, Config, Cost, Target, Usage, sys};
 
 const OPTIONS: Options = Options::PTRACE_O_EXITKILL
     .union(Options::PTRACE_O_TRACESECCOMP)
@@ -207,6 +207,7 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
         let mut state = lock(state);
         let has_paused = match stop {
             Ok((tid, status)) => {
+                Cost::Stop.count();
                 state.handle(tid, status);
                 state.threads.get(&tid).is_none_or(Thread::is_waiting)
             }
