@@ -112,7 +112,8 @@ impl Debugged {
         let all = procfs::processes().into_iter();
         let own = all.filter(|pid| procfs::has_in_environment(*pid, &marker));
         own.flat_map(procfs::threads)
-            .all(|thread| !matches!(thread.switches_if_asleep(), Ok(None)))
+            .map(|(pid, tid)| procfs::ThreadFiles::new(pid, tid))
+            .all(|mut thread| !matches!(thread.switches_if_asleep(), Ok(None)))
     }
 
     /// Sends the idle signal, which tells a worker that it has nothing left to do and may shut

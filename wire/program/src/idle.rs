@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::procfs::{StatFiles, ThreadId, Usage, Wait};
+use rowlock_supervisor::{Supervisor, Threads};
+
+use crate::procfs::{Progress, ThreadFiles, Wait};
 
 /// How long a program must be silent to count as idle where threads cannot be observed.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(50);
@@ -15,9 +17,8 @@ pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(10);
 /// How long to wait for a thread that seems to sleep but may only be waiting for a processor.
 const LONG_GRACE: Duration = Duration::from_millis(250);
 
-/// The maximum number of threads per program whose [`StatFiles`] are kept open for fast reading. It
-/// is limited because each thread needs two descriptors.
-const STAT_FILES_MAX: usize = 12;
+/// The process ID and the thread ID of a thread.
+type ThreadId = (i32, i32);
 
 /// The change in the scheduler state of threads since they were last seen asleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,26 +34,29 @@ pub(crate) enum Change {
 
 #[derive(Debug)]
 struct Watched {
-    stat_files: Option<StatFiles>,
-    /// The thread's CPU time and number of time slices when it was last confirmed to be asleep. If
-    /// these are unchanged, it has not run since.
-    usage: Option<Usage>,
-    /// The thread's number of context switches when it was last seen asleep, and where it waited.
-    sleep: Option<(u64, Wait)>,
-    /// Whether the thread has run since all threads were last found asleep (index 0), and whether
-    /// it ran in the period before that (index 1). Threads that have run recently are checked
-    /// first.
-    has_run: [bool; 2],
+    id: ThreadId,
+    files: ThreadFiles,
+    /// The thread's progress when it was last seen asleep, and where it waited.
+    sleep: Option<(Progress, Wait)>,
+    /// The latest round in which the thread was seen to have run.
+    last_run: u64,
+    /// The latest round in which the thread was read.
+    last_reading: u64,
 }
 
 /// Detects that all threads of a program are asleep at the same time.
 ///
 /// A thread has slept throughout a period if two readings from `/proc` show it asleep with the same
-/// number of context switches. The detector remembers the last reading of each thread. Most threads
+/// [`Progress`]. The detector remembers the last reading of each thread. Most threads
 /// rarely run, so one new reading is usually enough.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
-    threads: BTreeMap<ThreadId, Watched>,
+    /// The threads that have been read, by their thread IDs.
+    threads: BTreeMap<i32, Watched>,
+    /// The number of the current *round*. A round ends when all threads are found asleep.
+    round: u64,
+    /// The waits other than [`Wait::Event`] that the latest reading of all threads has found.
+    waits: Vec<Wait>,
     /// When the program was first found asleep with no change since. This starts the grace period
     /// for the cases in which readings from `/proc` cannot prove that it is idle, as when a thread
     /// is in a short sleep.
@@ -66,77 +70,130 @@ impl Detector {
         self.unchanged_since = None;
     }
 
-    /// Reads the scheduler state of the threads that have run recently, and returns whether all of
-    /// them are asleep. It skips the threads in `held`, which the supervisor keeps stopped.
-    pub(crate) fn read_active(&mut self, held: &[i32]) -> bool {
-        let is_active =
-            |id: &ThreadId, t: &Watched| t.has_run != [false; 2] && !held.contains(&id.tid);
-        let active = self.threads.iter().filter(|(id, t)| is_active(id, t));
-        let active: Vec<ThreadId> = active.map(|(id, _)| *id).collect();
-        active.into_iter().all(|id| self.read(id) != Change::Awake)
+    /// Reads the scheduler state of the threads that have probably run, and returns whether all of
+    /// them are asleep. These are the threads that have run recently, and those for which `supervisor`
+    /// has only now stopped vouching.
+    pub(crate) fn read_active(&mut self, supervisor: Option<&Supervisor>) -> bool {
+        let candidates = match supervisor.map(Supervisor::threads) {
+            Some(Some(threads)) => threads.uncertain,
+            Some(None) => return false,
+            None => self.threads.values().map(|thread| thread.id).collect(),
+        };
+        let previous = self.round.saturating_sub(1);
+        candidates.into_iter().all(|id| {
+            let thread = self.watch(id);
+            let is_active = thread.last_run >= previous || thread.last_reading < previous;
+            !is_active || self.read(id) != Change::Awake
+        })
     }
 
-    /// Reads the scheduler state of all threads of the program. [`Change::None`] means that no
-    /// thread has run since its previous reading. So all threads were asleep during any checks that
-    /// the caller made just before this call.
-    pub(crate) fn read_all(&mut self, threads: &[ThreadId]) -> Change {
-        let known = self.threads.len();
-        if !self.threads.keys().eq(threads) {
-            self.threads.retain(|id, _| threads.contains(id));
-        }
-        if self.threads.len() != known {
-            self.reset();
-        }
+    /// Reads the scheduler state of all threads of the program that can have woken. [`Change::None`]
+    /// means that no thread has run since its previous reading. So all threads were asleep during any
+    /// checks that the caller made just before this call.
+    ///
+    /// # Panics
+    ///
+    /// With debug assertions, this also reads the threads that `supervisor` takes to be asleep, and
+    /// panics if one has woken for a reason that the supervisor has missed.
+    pub(crate) fn read_all(
+        &mut self,
+        threads: &Threads,
+        supervisor: Option<&Supervisor>,
+    ) -> Change {
+        self.forget_ended(threads);
+        self.waits.clear();
+        // The order matters: the signal that has woken a thread is pending until the supervisor has
+        // seen a thread stop, so one of the two later checks explains every legitimate wake-up.
+        let woken = supervisor
+            .filter(|_| cfg!(debug_assertions))
+            .and_then(|supervisor| self.find_woken(threads, supervisor));
+        let has_signal = self.may_have_signal(&threads.asleep);
+        let doubted = if has_signal { &threads.asleep[..] } else { &[] };
         let mut change = Change::None;
-        for &id in threads {
+        for &id in threads.uncertain.iter().chain(doubted) {
             change = change.max(self.read(id));
             if change == Change::Awake {
                 break;
             }
         }
-        change
+        if change != Change::None {
+            return change;
+        }
+        if supervisor.is_some_and(|supervisor| !supervisor.confirm_asleep(threads)) {
+            return Change::Ran;
+        }
+        debug_assert_eq!(woken, None, "a thread has woken unnoticed");
+        Change::None
+    }
+
+    /// Returns a thread that the supervisor takes to be asleep, but that has left its wait.
+    fn find_woken(&mut self, threads: &Threads, supervisor: &Supervisor) -> Option<ThreadId> {
+        let is_outdated = || supervisor.threads().as_ref() != Some(threads);
+        let mut asleep = threads.asleep.iter().copied();
+        asleep.find(|id| self.watch(*id).files.has_left_wait(is_outdated))
+    }
+
+    /// Returns whether a signal may be pending for the process of one of these threads.
+    fn may_have_signal(&mut self, threads: &[ThreadId]) -> bool {
+        let mut processes = threads.chunk_by(|first, second| first.0 == second.0);
+        processes.any(|process| self.watch(process[0]).files.may_have_process_signal())
+    }
+
+    fn forget_ended(&mut self, threads: &Threads) {
+        let Threads {
+            uncertain,
+            asleep,
+            held,
+            ..
+        } = threads;
+        if self.threads.len() > uncertain.len() + asleep.len() + held.len() {
+            let lists = [uncertain, asleep, held];
+            self.threads
+                .retain(|_, thread| lists.iter().any(|list| list.contains(&thread.id)));
+            self.reset();
+        }
+    }
+
+    fn watch(&mut self, id: ThreadId) -> &mut Watched {
+        let (pid, tid) = id;
+        self.threads.entry(tid).or_insert_with(|| Watched {
+            id,
+            files: ThreadFiles::new(pid, tid),
+            sleep: None,
+            last_run: self.round,
+            last_reading: self.round,
+        })
     }
 
     fn read(&mut self, id: ThreadId) -> Change {
-        let gets_stat_files = self.threads.len() < STAT_FILES_MAX;
-        let thread = self.threads.entry(id).or_insert_with(|| Watched {
-            stat_files: gets_stat_files.then(|| StatFiles::open(id)).flatten(),
-            usage: None,
-            sleep: None,
-            has_run: [false; 2],
-        });
-        let usage = match thread.stat_files.as_ref().map(StatFiles::usage_if_asleep) {
-            Some(Ok(None)) => {
-                thread.has_run[0] = true;
-                return Change::Awake;
-            }
-            Some(Ok(usage)) if usage == thread.usage => return Change::None,
-            Some(Ok(usage)) => usage,
-            Some(Err(_)) | None => None,
-        };
-        let switches = match id.switches_if_asleep() {
-            Ok(Some(switches)) => switches,
+        let round = self.round;
+        let thread = self.watch(id);
+        thread.last_reading = round;
+        let progress = match thread.files.progress_if_asleep() {
+            Ok(Some(progress)) => progress,
             Ok(None) => {
-                thread.has_run[0] = true;
+                thread.last_run = round;
                 return Change::Awake;
             }
             Err(_) => {
-                self.threads.remove(&id);
+                self.threads.remove(&id.1);
                 self.reset();
                 return Change::Awake;
             }
         };
         let earlier = thread.sleep;
         let wait = match earlier {
-            Some((count, wait)) if count == switches && wait != Wait::Unconfirmed => wait,
-            _ => id.wait(),
+            Some((known, wait)) if known == progress && wait != Wait::Unconfirmed => wait,
+            _ => thread.files.wait(),
         };
-        thread.sleep = Some((switches, wait));
-        thread.usage = usage.filter(|_| wait != Wait::Unconfirmed);
+        thread.sleep = Some((progress, wait));
         if thread.sleep == earlier {
+            if wait != Wait::Event && !self.has_wait(wait) {
+                self.waits.push(wait);
+            }
             return Change::None;
         }
-        thread.has_run[0] = true;
+        thread.last_run = round;
         // Do not restart the grace period for a thread that has gone from one timed sleep to the
         // next. A program with such a loop would otherwise never count as idle.
         if wait != Wait::Timer || earlier.is_some_and(|(_, wait)| wait != Wait::Timer) {
@@ -147,9 +204,7 @@ impl Detector {
 
     /// Returns whether a thread was last seen in this kind of wait.
     pub(crate) fn has_wait(&self, wanted: Wait) -> bool {
-        self.threads
-            .values()
-            .any(|t| t.sleep.is_some_and(|(_, wait)| wait == wanted))
+        self.waits.contains(&wanted)
     }
 
     /// Returns whether a program whose threads are all asleep counts as idle. It does once it has
@@ -162,9 +217,7 @@ impl Detector {
         } else if self.has_wait(Wait::Timer) {
             grace = grace.max(SHORT_GRACE);
         }
-        for thread in self.threads.values_mut() {
-            thread.has_run = [false, thread.has_run[0]];
-        }
+        self.round += 1;
         let now = Instant::now();
         now - *self.unchanged_since.get_or_insert(now) >= grace
     }

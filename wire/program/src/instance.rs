@@ -777,10 +777,7 @@ impl Instance {
         // If a thread has run since its previous reading, another reading is needed to show that it
         // has stayed asleep. So try up to three times.
         for _ in 0..3 {
-            let held = self
-                .supervisor()
-                .map_or(Vec::new(), Supervisor::held_threads);
-            if !self.detector.read_active(&held) {
+            if !self.detector.read_active(self.process.supervisor()) {
                 return false;
             }
             // The following checks lie between two readings of the threads. If those show that no
@@ -792,10 +789,10 @@ impl Instance {
                 Backlog::InTransit => return false,
                 // A thread may be about to wake up and read the bytes. That cannot happen by itself
                 // if the supervisor keeps it stopped, or if its timers are virtual.
-                Backlog::Unread if !self.has_virtual_time && held.is_empty() => SHORT_GRACE,
+                Backlog::Unread if !self.has_virtual_time && threads.held.is_empty() => SHORT_GRACE,
                 _ => Duration::ZERO,
             };
-            match self.detector.read_all(&threads) {
+            match self.detector.read_all(&threads, self.process.supervisor()) {
                 Change::None => return self.detector.confirm(grace),
                 Change::Ran => {}
                 Change::Awake => return false,

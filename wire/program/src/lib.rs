@@ -82,7 +82,9 @@ pub use idle_signal::START_UP_ADVICE;
 pub use instance::Instance;
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
-pub use rowlock_supervisor::{Address, Cost, Environment, Supervisor, sqlite};
+pub use rowlock_supervisor::{
+    Address, Cost, Environment, Supervisor, restore_descriptor_limit, sqlite,
+};
 pub use scanning::{DatabaseService, Scanning};
 pub use stack_logger::SqliteStatement;
 pub use supervised::Supervised;

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_supervisor::{Config, Cost, Supervisor};
+use rowlock_supervisor::{Config, Cost, Supervisor, Threads};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
@@ -17,7 +17,6 @@ use crate::events::{self, Events};
 use crate::files::PrivateView;
 use crate::fork::{Control, ForkRequest};
 use crate::output::{Output, Pipes};
-use crate::procfs::ThreadId;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
@@ -177,6 +176,7 @@ impl Process {
         config: Config,
         events: Events,
     ) -> Result<Process, ProgramError> {
+        rowlock_supervisor::restore_descriptor_limit(&mut command);
         let executable = command.get_program().to_string_lossy().into_owned();
         let on_error = |error: io::Error| match error.kind() {
             ErrorKind::NotFound => ProgramError::NotFound(executable),
@@ -205,16 +205,18 @@ impl Process {
         }
     }
 
-    /// Returns the threads that must all sleep for the program to be idle, or `None` while they are
-    /// changing.
-    pub(crate) fn threads(&mut self) -> Option<Vec<ThreadId>> {
+    /// Returns the threads of the program, or `None` while they are changing.
+    pub(crate) fn threads(&mut self) -> Option<Threads> {
         if let Some(supervisor) = self.supervisor() {
-            let threads = supervisor.free_threads()?.into_iter();
-            return Some(threads.map(|(pid, tid)| ThreadId { pid, tid }).collect());
+            return supervisor.threads();
         }
         // The second attempt is for when the first one finds new processes.
         let is_stable = !self.tree.refresh() || !self.tree.refresh();
-        Some(self.tree.threads()).filter(|threads| is_stable && !threads.is_empty())
+        let uncertain = self.tree.threads();
+        (is_stable && !uncertain.is_empty()).then(|| Threads {
+            uncertain,
+            ..Threads::default()
+        })
     }
 
     /// Returns whether every process has exited. The leader must have been reaped.

@@ -1,137 +1,17 @@
 //! Reads the state of processes and threads from Linux's `/proc`. See proc(5).
 
+mod thread_files;
+
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::FileExt;
+use std::io::Read;
 use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use rowlock_supervisor::Cost;
+pub(crate) use self::thread_files::{Progress, ThreadFiles, Wait};
 
 /// How often to read the environment of a process that is in `execve`, a millisecond apart.
 const EXEC_RETRIES: u32 = 1_000;
-
-/// Identifies a thread by its process ID and thread ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ThreadId {
-    pub(crate) pid: i32,
-    pub(crate) tid: i32,
-}
-
-/// Where a thread whose state is "sleeping" waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
-    /// The thread waits for another thread or for input, possibly with a timeout.
-    Event,
-    /// The thread waits only for time to pass, as in `nanosleep`.
-    Timer,
-    /// The thread waits for a file lock. It is in `flock`, or in `fcntl`, which sleeps only for a
-    /// lock.
-    FileLock,
-    /// Unknown. The kernel marks a thread as sleeping before it checks the wake-up condition for
-    /// the last time, so the thread may have been preempted there and still be runnable.
-    Unconfirmed,
-}
-
-impl ThreadId {
-    fn path(self, file: &str) -> String {
-        format!("/proc/{}/task/{}/{file}", self.pid, self.tid)
-    }
-
-    fn read(self, file: &str) -> Option<String> {
-        Cost::ThreadFile.count();
-        read(&self.path(file))
-    }
-
-    /// Returns the number of context switches so far, or `None` unless the thread is asleep. Fails
-    /// if it has exited.
-    pub(crate) fn switches_if_asleep(self) -> io::Result<Option<u64>> {
-        let status = self.read("status").ok_or(ErrorKind::NotFound)?;
-        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
-        match field("State:\t").and_then(|state| state.chars().next()) {
-            Some('S') => {}
-            // A main thread that has exited stays a zombie until the other threads have exited.
-            Some('Z') if self.tid == self.pid && field("Threads:\t") != Some("1") => {}
-            Some('Z' | 'X') | None => return Err(ErrorKind::NotFound.into()),
-            Some(_) => return Ok(None),
-        }
-        let mut counters = status.lines().rev().filter_map(|line| {
-            let (name, count) = line.split_once(":\t")?;
-            name.ends_with("_ctxt_switches").then_some(count)
-        });
-        let mut next = || counters.next()?.parse::<u64>().ok();
-        Ok(next().zip(next()).map(|(first, second)| first + second))
-    }
-
-    /// Returns where the thread waits according to its system call, if that can be read. The kernel
-    /// gives the call only once the thread has left its run queue. Unlike `wchan`, this also works
-    /// for a thread that a busy processor keeps in the queue for a while after it has blocked.
-    #[cfg(target_os = "linux")]
-    fn wait_in_call(self) -> Option<Wait> {
-        use nix::libc;
-        match self.read("syscall")?.split_whitespace().next()?.parse() {
-            Ok(libc::SYS_flock | libc::SYS_fcntl) => Some(Wait::FileLock),
-            Ok(libc::SYS_nanosleep | libc::SYS_clock_nanosleep) => Some(Wait::Timer),
-            Ok(libc::SYS_restart_syscall) => None,
-            Ok(_) => Some(Wait::Event),
-            Err(_) => Some(Wait::Unconfirmed),
-        }
-    }
-
-    pub(crate) fn wait(self) -> Wait {
-        #[cfg(target_os = "linux")]
-        if let Some(wait) = self.wait_in_call() {
-            return wait;
-        }
-        if !has_wait_channels() {
-            return Wait::Event;
-        }
-        match self.read("wchan").as_deref() {
-            None | Some("0") => Wait::Unconfirmed,
-            Some(function) if function.contains("nanosleep") => Wait::Timer,
-            Some(_) => Wait::Event,
-        }
-    }
-}
-
-/// The files `stat` and `schedstat` of a thread. While they stay open, reading both takes a
-/// fraction of the time of [`ThreadId::switches_if_asleep`].
-#[derive(Debug)]
-pub(crate) struct StatFiles([File; 2]);
-
-/// The processor time of a thread and the number of its time slices, as text.
-pub(crate) type Usage = [u8; 64];
-
-impl StatFiles {
-    pub(crate) fn open(thread: ThreadId) -> Option<StatFiles> {
-        let open = |name| File::open(thread.path(name)).ok();
-        Some(StatFiles([open("stat")?, open("schedstat")?]))
-    }
-
-    /// Returns the usage of the thread, or `None` unless it is asleep. Fails if it has exited, or if
-    /// the system does not tell.
-    pub(crate) fn usage_if_asleep(&self) -> io::Result<Option<Usage>> {
-        // These bytes of `stat` include the ID, the name in parentheses and the state. Only numbers
-        // follow, so the last `)` among them ends the name.
-        let mut start = [0; 32];
-        let mut usage = [0; 64];
-        Cost::ThreadFile.count();
-        self.0[0].read_at(&mut start, 0)?;
-        let name_end = start.iter().rposition(|byte| *byte == b')');
-        match name_end.and_then(|end| start.get(end + 2)) {
-            Some(b'S') => {}
-            Some(b'Z' | b'X') | None => return Err(ErrorKind::NotFound.into()),
-            Some(_) => return Ok(None),
-        }
-        Cost::ThreadFile.count();
-        self.0[1].read_at(&mut usage, 0)?;
-        match usage[0] {
-            b'1'..=b'9' => Ok(Some(usage)),
-            _ => Err(ErrorKind::Unsupported.into()),
-        }
-    }
-}
 
 /// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug)]
@@ -192,10 +72,11 @@ pub(crate) fn processes() -> Vec<i32> {
     numbered_entries("/proc")
 }
 
-/// Returns the threads of a process, or nothing if it no longer exists.
-pub(crate) fn threads(pid: i32) -> Vec<ThreadId> {
+/// Returns the process ID and the thread ID of each thread of a process, or nothing if the process no
+/// longer exists.
+pub(crate) fn threads(pid: i32) -> Vec<(i32, i32)> {
     let tids = numbered_entries(&format!("/proc/{pid}/task"));
-    tids.into_iter().map(|tid| ThreadId { pid, tid }).collect()
+    tids.into_iter().map(|tid| (pid, tid)).collect()
 }
 
 /// Returns the most recently allocated process ID.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{self, Pid, Signal};
 
-use crate::procfs::{self, ThreadId};
+use crate::procfs;
 
 /// How long to wait for killed processes, which may be in an uninterruptible system call.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,8 +84,8 @@ impl Tree {
         has_changed
     }
 
-    /// Returns the threads of the members as of the last refresh.
-    pub(crate) fn threads(&self) -> Vec<ThreadId> {
+    /// Returns the process ID and the thread ID of each thread of the members, as of the last refresh.
+    pub(crate) fn threads(&self) -> Vec<(i32, i32)> {
         let pids = self.members.keys();
         pids.flat_map(|&pid| procfs::threads(pid)).collect()
     }

@@ -10,7 +10,9 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
+use rowlock_program::{
+    Activity, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
+};
 
 const FIRST: ConnectionId = ConnectionId(0);
 
@@ -40,8 +42,8 @@ fn compute() {
     while start.elapsed() < Duration::from_micros(200) {}
 }
 
-/// Echoes each byte twice, after passing it through a chain of threads.
-fn relay() {
+/// Echoes each byte twice, after passing it through a chain of threads that each call `compute`.
+fn relay(compute: fn()) {
     let mut stream = connect();
     let (first, mut last) = mpsc::channel();
     for _ in 0..4 {
@@ -115,7 +117,16 @@ fn supervise(ending: &str) {
 #[test]
 fn program_roles() {
     match env::var("ROLE").as_deref() {
-        Ok("relay") => relay(),
+        Ok("relay") => relay(compute),
+        // A busy wait takes very long on a virtual clock.
+        Ok("quick-relay") => relay(|| {}),
+        Ok("limit") => {
+            let mut first = connected(&shell(&role("deaf")));
+            run_until(&mut first, |i, _| i.is_idle().unwrap());
+            let mut second = shell("echo limit $(ulimit -n).").start().unwrap();
+            run_to_exit(&mut second);
+            print!("{}", second.output());
+        }
         Ok("deaf") => ignore_input(),
         Ok("echo") => echo_and_fail(),
         Ok("environment") => {
@@ -170,8 +181,11 @@ fn data(activities: &[Activity]) -> Vec<u8> {
 
 /// Checks that the whole answer to each byte has arrived by the time that the program is idle.
 fn assert_never_idle_early(program: &Program) {
+    assert_answers_before_idle(connected(program));
+}
+
+fn assert_answers_before_idle(mut instance: Instance) {
     let rounds = env::var("ROWLOCK_IDLE_ROUNDS").map_or(48, |n| n.parse::<u32>().unwrap());
-    let mut instance = connected(program);
     // A first byte of zero could begin a request for TLS, and would be held back.
     for round in 1..=rounds {
         let byte = round as u8;
@@ -184,6 +198,78 @@ fn assert_never_idle_early(program: &Program) {
 #[test]
 fn threads_and_children_that_hand_over_work_are_not_idle() {
     assert_never_idle_early(&shell(&format!("{}; true", role("relay"))));
+}
+
+/// Starts a program whose threads take turns, and waits until it is idle. Returns `None` on a system
+/// without supervision.
+fn idle_with_turns(program: &Program) -> Option<Instance> {
+    if !rowlock_program::is_supervision_available() {
+        return None;
+    }
+    let environment = Environment {
+        seed: 1,
+        has_virtual_time: true,
+        wall_micros: None,
+    };
+    let mut instance = program
+        .start_supervised(Some(environment), false, &Files::real())
+        .unwrap();
+    let activities = run_until(&mut instance, |i, _| i.is_idle().unwrap());
+    assert_eq!(
+        activities,
+        [Activity::Connected(FIRST)],
+        "{}",
+        instance.output()
+    );
+    Some(instance)
+}
+
+#[test]
+fn threads_that_wait_for_each_other_are_read_only_when_they_can_have_woken() {
+    let Some(instance) = idle_with_turns(&shell(&role("quick-relay"))) else {
+        return;
+    };
+    // These are the four threads of the chain and the housekeeper, and possibly the test harness.
+    let threads = instance.supervisor().unwrap().threads().unwrap();
+    assert!(threads.asleep.len() >= 5, "{threads:?}");
+    assert_answers_before_idle(instance);
+}
+
+#[test]
+fn a_thread_that_a_signal_of_the_kernel_wakes_is_not_idle() {
+    let script = "
+import fcntl, os, signal, socket, threading
+port = int(os.environ['DATABASE_URL'].split('/')[2].split(':')[-1])
+stream = socket.create_connection(('127.0.0.1', port))
+signal.signal(signal.SIGIO, lambda *_: stream.send(stream.recv(1) * 2))
+fcntl.fcntl(stream, fcntl.F_SETOWN, threading.get_native_id())
+fcntl.fcntl(stream, fcntl.F_SETFL, os.O_ASYNC)
+threading.Thread(target=threading.Event().wait).start()
+threading.Event().wait()";
+    let program = Program::command(["python3", "-c", script].map(String::from).into(), None);
+    if let Some(instance) = idle_with_turns(&program) {
+        assert_eq!(
+            instance
+                .supervisor()
+                .unwrap()
+                .threads()
+                .unwrap()
+                .asleep
+                .len(),
+            2
+        );
+        assert_answers_before_idle(instance);
+    }
+}
+
+#[test]
+fn a_program_keeps_the_original_limit_on_open_files() {
+    let mut instance = shell(&format!("ulimit -Sn 200; {}", role("limit")))
+        .start()
+        .unwrap();
+    run_to_exit(&mut instance);
+    let output = instance.output();
+    assert!(output.contains("limit 200."), "{output}");
 }
 
 #[test]

@@ -16,6 +16,7 @@
 //! memory of this process.
 
 mod cost;
+mod descriptor_limit;
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 #[path = "linux/mod.rs"]
 mod platform;
@@ -34,6 +35,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 pub use cost::Cost;
+pub use descriptor_limit::{can_spare_descriptor, restore_descriptor_limit};
 pub use platform::{Layer, Supervisor, View, can_confine};
 pub use sys::inherit_descriptor;
 
@@ -216,6 +218,26 @@ pub struct Environment {
     pub has_virtual_time: bool,
     /// The virtual wall clock in microseconds since 1970-01-01 UTC, or `None` for the real one.
     pub wall_micros: Option<i64>,
+}
+
+/// The threads of a program at one moment, each as its real process ID and thread ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Threads {
+    /// The threads about which only the operating system knows whether they sleep.
+    pub uncertain: Vec<(i32, i32)>,
+    /// The threads that were [found asleep](Supervisor::confirm_asleep), and that nothing which the
+    /// supervisor has seen since can have woken.
+    ///
+    /// The supervisor does not see a signal that the kernel sends to a process, such as `SIGIO`, until
+    /// a thread stops for it. The signal is pending until then, so the caller must treat these threads
+    /// as uncertain while their process has a pending signal.
+    pub asleep: Vec<(i32, i32)>,
+    /// The threads that could run, but that the supervisor keeps stopped until
+    /// [`Supervisor::pass_turn`] selects them. In a virtual environment, threads run one at a time so
+    /// that their order is reproducible, except in a managed runtime such as the JVM.
+    pub held: Vec<(i32, i32)>,
+    /// A number that grows whenever a thread stops for the supervisor, gets its turn or ends.
+    pub generation: u64,
 }
 
 /// What a program has done so far, or tried to do, that reaches beyond its own processes.

@@ -31,6 +31,28 @@ pub fn inherit_descriptor(command: &mut Command, descriptor: OwnedFd, target: Ra
     unsafe { command.pre_exec(duplicate) };
 }
 
+/// Returns the soft and the hard limit on the open files of this process.
+pub(crate) fn descriptor_limit() -> nix::Result<libc::rlimit> {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: `limit` outlives the call.
+    Errno::result(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) })?;
+    Ok(limit)
+}
+
+pub(crate) fn set_descriptor_limit(limit: libc::rlimit) -> nix::Result<()> {
+    // SAFETY: `limit` outlives the call.
+    Errno::result(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) }).map(drop)
+}
+
+/// Sets the limit on the open files of the process that `command` starts.
+pub(crate) fn limit_descriptors_on_exec(command: &mut Command, limit: libc::rlimit) {
+    // SAFETY: The closure makes only a system call.
+    unsafe { command.pre_exec(move || Ok(set_descriptor_limit(limit)?)) };
+}
+
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 pub(crate) use linux::*;
 

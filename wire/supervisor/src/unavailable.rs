@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Config, Usage, ViewConfig};
+use crate::{Config, Threads, Usage, ViewConfig};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -97,7 +97,7 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn free_threads(&self) -> Option<Vec<(i32, i32)>> {
+    pub fn threads(&self) -> Option<Threads> {
         match self.0 {}
     }
 
@@ -113,7 +113,7 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn held_threads(&self) -> Vec<i32> {
+    pub fn confirm_asleep(&self, _: &Threads) -> bool {
         match self.0 {}
     }
 

@@ -74,7 +74,9 @@ impl Invocation {
         });
         let directory = base.map_or(self.directory.clone(), |base| base.path(&self.directory));
         let log = File::create(log)?;
-        Command::new(program)
+        let mut command = Command::new(program);
+        rowlock_program::restore_descriptor_limit(&mut command);
+        command
             .args(options)
             .args(self.arguments.iter().map(relocate))
             .current_dir(directory)

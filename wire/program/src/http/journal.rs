@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::credential;
 use super::proxy::Reply;
-use crate::procfs::{self, ThreadId};
+use crate::procfs::{self, ThreadFiles};
 
 /// A Node.js process of the tests, or a worker thread of one, named `PID` or `PID.TID`. Test runners have
 /// several, each with its own instance of the application.
@@ -29,13 +29,12 @@ impl Worker {
         let mut ids = self.0.split('.').map(str::parse);
         let pid = ids.next()?.ok()?;
         let threads = match ids.next() {
-            Some(tid) => vec![ThreadId {
-                pid,
-                tid: tid.ok()?,
-            }],
+            Some(tid) => vec![(pid, tid.ok()?)],
             None => procfs::threads(pid),
         };
-        let switches = threads.iter().map(|t| t.switches_if_asleep().ok()?);
+        let switches = threads
+            .iter()
+            .map(|&(pid, tid)| ThreadFiles::new(pid, tid).switches_if_asleep().ok()?);
         switches
             .sum::<Option<u64>>()
             .filter(|_| !threads.is_empty())

@@ -4,6 +4,7 @@
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
+//! * `sleepers` knows which of those threads are still asleep.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
 //! * `view` protects the real files from changes, with the mounts that `overlay` makes on the
@@ -27,6 +28,7 @@ mod paths;
 mod ports;
 mod redirect;
 mod runtimes;
+mod sleepers;
 mod sqlite;
 mod time;
 mod timerfd;
@@ -49,7 +51,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use self::tracer::State;
 pub use self::view::{Layer, View, can_confine};
-use crate::{Config, Usage, sys};
+use crate::{Config, Threads, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -165,13 +167,12 @@ impl Supervisor {
         self.leader.as_raw()
     }
 
-    /// Returns the real process ID and thread ID of each thread that the supervisor is not [holding
-    /// back](Self::held_threads). If all of these threads sleep, the supervisor has no work pending
-    /// either.
+    /// Returns the threads of the program. If all that are not held sleep, the supervisor has no work
+    /// pending either.
     ///
     /// Returns `None` while the supervisor is switching to another thread after
     /// [`pass_turn`](Self::pass_turn), and once the program has ended.
-    pub fn free_threads(&self) -> Option<Vec<(i32, i32)>> {
+    pub fn threads(&self) -> Option<Threads> {
         let state = lock(&self.state);
         if state.turn.is_over {
             // Wake the tracer again. The signal from `pass_turn` is lost if it arrives just before
@@ -179,9 +180,13 @@ impl Supervisor {
             sys::wake_tracer(self.tracer_id);
             return None;
         }
-        let free = state.threads.iter().filter(|(_, thread)| !thread.is_held());
-        let ids = free.map(|(tid, thread)| (thread.process.as_raw(), tid.as_raw()));
-        (!state.threads.is_empty()).then(|| ids.collect())
+        (!state.threads.is_empty()).then(|| state.list_threads())
+    }
+
+    /// Tells the supervisor that all `threads` that are not held have been found asleep at the same
+    /// time. Returns `false`, and ignores that finding, if `threads` is out of date.
+    pub fn confirm_asleep(&self, threads: &Threads) -> bool {
+        lock(&self.state).confirm_asleep(threads.generation)
     }
 
     /// Returns whether all processes of the program have exited.
@@ -190,8 +195,9 @@ impl Supervisor {
     }
 
     /// Returns a descriptor that the caller can poll to learn that the program may have become
-    /// idle. It becomes readable when a thread begins a timed wait, is held back by the supervisor,
-    /// or exits. It stays readable until [`reset_bell`](Self::reset_bell) is called.
+    /// idle. It becomes readable when a thread begins a timed wait, waits for another thread with which
+    /// it takes turns, is held back by the supervisor, or exits.
+    /// It stays readable until [`reset_bell`](Self::reset_bell) is called.
     pub fn bell(&self) -> BorrowedFd<'_> {
         self.bell.as_fd()
     }
@@ -202,17 +208,7 @@ impl Supervisor {
         let _ = rustix::io::read(&self.bell, &mut [0; 8]);
     }
 
-    /// Returns the real IDs of the threads that could run, but that the supervisor keeps stopped
-    /// until [`pass_turn`](Self::pass_turn) selects them.
-    ///
-    /// In a virtual environment, the threads of a program run one at a time, so that their order is
-    /// reproducible. The threads of a managed runtime such as the JVM are exempt.
-    pub fn held_threads(&self) -> Vec<i32> {
-        let state = lock(&self.state);
-        state.held().map(|(_, tid, _)| tid.as_raw()).collect()
-    }
-
-    /// Switches to the next of the [`held_threads`](Self::held_threads), which are waiting to run.
+    /// Switches to the next of the [held](Threads::held) threads, which are waiting to run.
     /// Returns `false` if no thread is waiting. The order of the threads is reproducible as long as
     /// all other threads sleep during each call.
     pub fn pass_turn(&self) -> bool {

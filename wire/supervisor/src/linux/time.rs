@@ -450,6 +450,7 @@ impl State {
                     wait.has_expired = true;
                 }
                 sys::interrupt(thread.process, tid);
+                self.turn.sleepers.remove(tid);
                 Ok(())
             }
             Timer::Alarm(process) => kill(process, Signal::SIGALRM),

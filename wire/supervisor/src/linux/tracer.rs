@@ -58,7 +58,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    fn load(tid: Pid, r: &user_regs_struct) -> Call {
+    pub(super) fn load(tid: Pid, r: &user_regs_struct) -> Call {
         Call {
             tid,
             number: r.orig_rax as i64,
@@ -210,6 +210,7 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
                 Cost::Stop.count();
                 state.handle(tid, status);
                 state.threads.get(&tid).is_none_or(Thread::is_waiting)
+                    || state.turn.sleepers.contains(tid)
             }
             Err(Errno::EINTR) => false,
             Err(_) => return,
@@ -339,6 +340,7 @@ impl State {
         if !libc::WIFSTOPPED(status) {
             self.end_sqlite_thread(tid);
             self.threads.remove(&tid);
+            self.turn.sleepers.note_disturbance(tid);
             self.unannounced.remove(&tid);
             self.leaving.remove(&tid);
             self.clock.forget(tid);

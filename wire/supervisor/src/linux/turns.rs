@@ -19,8 +19,9 @@ use nix::sys::ptrace;
 use nix::unistd::Pid;
 
 use super::runtimes::has_managed_runtime;
-use super::tracer::State;
-use crate::sys;
+use super::sleepers::Sleepers;
+use super::tracer::{Call, OnExit, State, Thread};
+use crate::{Threads, sys};
 
 /// How a thread is scheduled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +53,18 @@ pub(super) struct Turn {
     /// Whether the tracer thread has been asked to switch to the next waiting thread, and has not
     /// done so yet.
     pub(super) is_over: bool,
+    pub(super) sleepers: Sleepers,
+}
+
+impl Thread {
+    fn takes_turns(&self) -> bool {
+        matches!(self.scheduling, Scheduling::Resumed | Scheduling::Held(_))
+    }
+
+    fn is_in_virtual_sleep(&self) -> bool {
+        matches!(self.pending, Some((call, OnExit::EndWait(_)))
+            if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep))
+    }
 }
 
 impl State {
@@ -76,20 +89,76 @@ impl State {
     /// is selected.
     pub(super) fn resume(&mut self, tid: Pid, signal: i32) {
         let thread = &self.threads[&tid];
-        if matches!(thread.scheduling, Scheduling::Free | Scheduling::Managed) {
+        if !thread.takes_turns() {
+            self.turn.sleepers.note_disturbance(tid);
             return sys::resume(tid, thread.pending.is_some(), signal);
         }
         let is_own_turn = thread.number == self.turn.number;
+        let call = self.note_call(tid, signal);
         // A thread that calls `sched_yield` in a loop may be waiting for a thread that the
         // supervisor keeps stopped, so let the others run.
-        let yields =
-            || ptrace::getregs(tid).is_ok_and(|r| r.orig_rax as i64 == libc::SYS_sched_yield);
-        self.turn.is_vacant |= is_own_turn && yields();
+        let yields = call.is_some_and(|call| call.number == libc::SYS_sched_yield);
+        self.turn.is_vacant |= is_own_turn && yields;
         if is_own_turn && !self.turn.is_vacant {
             sys::resume(tid, true, signal);
         } else {
             self.thread(tid).scheduling = Scheduling::Held(signal);
         }
+    }
+
+    /// Tells the [`Sleepers`] about the system call at which a thread is stopped, and about the signal
+    /// that it will get. Returns the call, or `None` if the thread has been killed.
+    fn note_call(&mut self, tid: Pid, signal: i32) -> Option<Call> {
+        let call = ptrace::getregs(tid)
+            .ok()
+            .map(|registers| Call::load(tid, &registers));
+        let sleepers = &mut self.turn.sleepers;
+        match &call {
+            Some(call) if signal == 0 => {
+                sleepers.note_call(call, self.threads[&tid].is_in_virtual_sleep());
+            }
+            _ => sleepers.note_disturbance(tid),
+        }
+        call
+    }
+
+    pub(super) fn list_threads(&self) -> Threads {
+        let mut threads = Threads {
+            generation: self.turn.sleepers.generation(),
+            ..Threads::default()
+        };
+        for (tid, thread) in &self.threads {
+            let list = if thread.is_held() {
+                &mut threads.held
+            } else if self.turn.sleepers.is_asleep(*tid) {
+                &mut threads.asleep
+            } else {
+                &mut threads.uncertain
+            };
+            list.push((thread.process.as_raw(), tid.as_raw()));
+        }
+        threads
+    }
+
+    /// See [`Supervisor::confirm_asleep`](super::Supervisor::confirm_asleep).
+    pub(super) fn confirm_asleep(&mut self, generation: u64) -> bool {
+        if generation != self.turn.sleepers.generation() {
+            return false;
+        }
+        // With real clocks, a program can wake its threads through POSIX timers and io_uring.
+        let has_virtual_time = self.config.environment.is_some_and(|e| e.has_virtual_time);
+        // The futex calls of a thread that does not take turns go unseen. They can reach its own
+        // process, and the parent process if the two share their memory.
+        let unseen = self.threads.values().filter(|thread| !thread.takes_turns());
+        let reachable = unseen.flat_map(|thread| [Some(thread.process), thread.parent]);
+        let reachable: Vec<Pid> = reachable.flatten().collect();
+        let is_trackable = |thread: &Thread| {
+            has_virtual_time && !thread.is_held() && !reachable.contains(&thread.process)
+        };
+        self.turn
+            .sleepers
+            .confirm(|tid| self.threads.get(&tid).is_some_and(is_trackable));
+        true
     }
 
     /// Returns the threads that are stopped until they are selected to run. Each comes with its
@@ -117,6 +186,8 @@ impl State {
             self.turn.number = number;
             self.turn.is_vacant = false;
             self.thread(tid).scheduling = Scheduling::Resumed;
+            // A thread that was held at the entry of a call makes that call only now.
+            self.note_call(tid, signal);
             sys::resume(tid, true, signal);
         }
     }
