@@ -355,7 +355,12 @@ impl Instance {
     /// Expires the first virtual timer of the idle program. Returns whether it has one.
     fn expire_timer(&mut self) -> bool {
         let supervisor = self.supervisor().filter(|s| s.next_deadline().is_some());
-        let has_timer = supervisor.inspect(|s| s.expire_next()).is_some();
+        let has_timer = supervisor.is_some();
+        match supervisor {
+            Some(supervisor) if self.is_settled => supervisor.expire_next_while_idle(),
+            Some(supervisor) => supervisor.expire_next(),
+            None => {}
+        }
         self.note_input();
         has_timer
     }
@@ -452,7 +457,11 @@ impl Instance {
         let due = self
             .supervisor()
             .filter(|s| s.next_deadline().is_some_and(is_short));
-        let is_idle = due.inspect(|supervisor| supervisor.expire_next()).is_none();
+        let is_idle = due.inspect(|s| s.expire_next_while_idle()).is_none();
+        if !is_idle {
+            // A new turn has begun.
+            self.last_traffic = Instant::now();
+        }
         self.is_settled = is_idle && self.has_virtual_time;
         Ok(is_idle)
     }

@@ -153,6 +153,10 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn expire_next_while_idle(&self) {
+        match self.0 {}
+    }
+
     pub fn proceed(&self, _: usize) {
         match self.0 {}
     }

@@ -266,6 +266,14 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
+    /// Like [`expire_next`](Self::expire_next), for a program whose threads are all known to sleep. A
+    /// thread whose wait expires runs at once, instead of being held until its turn.
+    pub fn expire_next_while_idle(&self) {
+        let mut state = lock(&self.state);
+        state.give_turn_to_next_timer();
+        state.expire_next();
+    }
+
     /// Resumes a thread that the scheduler for SQLite has [stopped](crate::sqlite::Stop), for
     /// example before a transaction. `thread` is the thread's position in order of creation, as in
     /// `Stop::thread`. The program must be idle.

@@ -20,6 +20,7 @@ use nix::unistd::Pid;
 
 use super::runtimes::has_managed_runtime;
 use super::sleepers::Sleepers;
+use super::time::Timer;
 use super::tracer::{Call, OnExit, State, Thread};
 use crate::{Threads, sys};
 
@@ -170,6 +171,18 @@ impl State {
                 Scheduling::Held(signal) => Some((thread.number, *tid, signal)),
                 Scheduling::Free | Scheduling::Managed | Scheduling::Resumed => None,
             })
+    }
+
+    /// Gives the turn to the thread whose timed wait expires next, if no other thread is waiting for
+    /// it. In an idle program, [`pass_turn`](Self::pass_turn) would select that thread anyway.
+    pub(super) fn give_turn_to_next_timer(&mut self) {
+        if let Some((_, Timer::Wait(tid))) = self.next_timer()
+            && self.threads[&tid].takes_turns()
+            && self.held().next().is_none()
+        {
+            self.turn.number = self.threads[&tid].number;
+            self.turn.is_vacant = false;
+        }
     }
 
     /// If a switch of threads has been requested, resumes the next waiting thread, going round in
