@@ -26,6 +26,7 @@ use crate::idle_signal::{self, IdleSignal};
 use crate::output::Log;
 use crate::process::{Addresses, Process};
 use crate::procfs::{self, Wait};
+use crate::ready::Ready;
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::stack_logger::{SqliteStatement, StackLogger};
@@ -390,14 +391,21 @@ impl Instance {
         }
     }
 
+    /// Returns the events after which [`advance`](Self::advance) has work to do, and the longest time
+    /// for which to wait for them.
+    fn interests(&self) -> (Vec<PollFd<'_>>, Duration) {
+        let mut interests = self.sockets.interests();
+        interests.extend(self.relay.interests());
+        let limit = self.process.interests(&mut interests);
+        (interests, limit)
+    }
+
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
     /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
     /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
     fn wait(&mut self, timeout: Duration) -> Result<bool, ProgramError> {
         self.is_settled = false;
-        let mut interests = self.sockets.interests();
-        interests.extend(self.relay.interests());
-        let limit = self.process.interests(&mut interests);
+        let (mut interests, limit) = self.interests();
         let bell = self.supervisor().map(Supervisor::bell);
         interests.extend(bell.map(|bell| PollFd::from_borrowed_fd(bell, PollFlags::IN)));
         wait_for(&mut interests, timeout.min(limit))?;
@@ -744,9 +752,9 @@ impl Instance {
         }
         // The pipes are read last, so that they are empty once the program has ended.
         let exit = self.process.try_wait()?;
-        let has_output = self.process.output.read() | self.process.events.read()?;
-        let has_traffic =
-            self.relay.accept(&mut self.sockets)? | self.sockets.transfer(&mut self.activities)?;
+        let ready = Ready::among(self.interests().0);
+        let has_output = !ready.is_empty() && self.read_pipes(&ready)?;
+        let has_traffic = !ready.is_empty() && self.serve_sockets(&ready)?;
         self.relay
             .intercept(&mut self.activities, &mut self.sockets);
         if has_traffic {
@@ -760,6 +768,25 @@ impl Instance {
         }
         self.is_settled &= !has_output;
         Ok(has_output || has_traffic || self.has_exited)
+    }
+
+    /// Reads the program's output and events if they are `ready`. Returns whether there were any.
+    fn read_pipes(&mut self, ready: &Ready) -> Result<bool, ProgramError> {
+        let Process { output, events, .. } = &mut self.process;
+        let has_printed =
+            output.interests().iter().any(|pipe| ready.contains(pipe)) && output.read();
+        let has_reported = ready.contains(events.interest()) && events.read()?;
+        Ok(has_printed || has_reported)
+    }
+
+    /// Serves the sockets that are `ready`. Returns whether there was any traffic.
+    fn serve_sockets(&mut self, ready: &Ready) -> io::Result<bool> {
+        let is_called = self
+            .relay
+            .interests()
+            .any(|listener| ready.contains(listener));
+        let has_accepted = is_called && self.relay.accept(&mut self.sockets)?;
+        Ok(self.sockets.transfer_ready(ready, &mut self.activities)? || has_accepted)
     }
 
     /// Collects the last bytes of a program that has ended.

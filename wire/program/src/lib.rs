@@ -42,6 +42,7 @@ mod output;
 mod peer;
 mod process;
 mod procfs;
+mod ready;
 mod scanning;
 pub mod seed;
 mod service;

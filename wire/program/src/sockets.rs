@@ -5,10 +5,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags};
 use socket2::SockRef;
 
 use crate::peer::Diagnostics;
+use crate::ready::Ready;
 use crate::transport::{Plain, Transport};
 use crate::{Activity, ConnectionId, Endpoint, PrivateListener, WireProtocol};
 
@@ -219,13 +220,22 @@ impl Sockets {
 
     /// Accepts, writes and reads what it can. Returns whether there was any traffic.
     pub(crate) fn transfer(&mut self, activities: &mut Vec<Activity>) -> io::Result<bool> {
-        // Usually there is nothing to do, which one call shows for all sockets.
-        let mut interests = self.interests();
-        if poll(&mut interests, Some(&Timespec::default())).is_ok_and(|count| count == 0) {
-            return Ok(false);
-        }
-        let mut has_traffic = self.accept(activities)?;
+        self.transfer_ready(&Ready::among(self.interests()), activities)
+    }
+
+    /// Like [`transfer`](Self::transfer), for a caller that has polled the [`interests`](Self::interests).
+    pub(crate) fn transfer_ready(
+        &mut self,
+        ready: &Ready,
+        activities: &mut Vec<Activity>,
+    ) -> io::Result<bool> {
+        let mut has_traffic = ready.contains(&self.listener) && self.accept(activities)?;
+        // A new connection has not been polled.
+        let ready = if has_traffic { &Ready::Unknown } else { ready };
         self.connections.retain(|&id, connection| {
+            if !ready.contains(&connection.stream) {
+                return true;
+            }
             has_traffic |= connection.flush();
             let mut bytes = Vec::new();
             let mut has_ended = read_available(&connection.stream, &mut bytes);

@@ -179,11 +179,18 @@ pub fn settle<B: Backend>(backend: &mut B) -> Result<Duration, B::Error> {
         let has_traffic = !reaction.activities.is_empty() || !reaction.calls.is_empty();
         backend.receive(reaction);
         if is_idle {
-            if backend.answer()? || offer_idle_signal(backend)? {
+            if backend.answer()? {
                 idle_before_input = idle_for;
                 continue;
             }
-            let patience = backend.idling().patience;
+            let Idling {
+                sends_signal,
+                patience,
+            } = backend.idling();
+            if sends_signal && offer_idle_signal(backend.program())? {
+                idle_before_input = idle_for;
+                continue;
+            }
             if patience.is_zero() {
                 return Ok(idle_for);
             }
@@ -197,12 +204,9 @@ pub fn settle<B: Backend>(backend: &mut B) -> Result<Duration, B::Error> {
     }
 }
 
-/// Offers the idle signal to an idle program, if the backend wants that. Returns whether the program
-/// was waiting for the signal.
-fn offer_idle_signal(backend: &mut impl Backend) -> Result<bool, ProgramError> {
-    let sends_signal = backend.idling().sends_signal;
-    match backend.program().instance_mut() {
-        Some(instance) if sends_signal => instance.offer_idle_signal(),
-        _ => Ok(false),
-    }
+/// Offers the idle signal to an idle program. Returns whether the program was waiting for the signal.
+fn offer_idle_signal(program: &mut dyn Driven) -> Result<bool, ProgramError> {
+    program
+        .instance_mut()
+        .map_or(Ok(false), Instance::offer_idle_signal)
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rowlock_engine::limits::now;
-use rowlock_program::driver::{self, Backend, Driven, Idling, Pace, Reaction, Sleep, SleepLimit};
+use rowlock_program::driver::{
+    self, Backend, Driven, Idling, Pace, Reaction, Sleep, SleepEnd, SleepLimit,
+};
 use rowlock_program::{Denial, Instance};
 
 use super::{Run, WhenIdle, has_failed};
@@ -136,7 +138,13 @@ impl Run {
         has_acted: impl FnMut(&mut Run) -> Result<bool, Stop>,
     ) -> Result<Sleep, Stop> {
         let sleep = driver::sleep(&mut Drive::new(self, limits, has_acted), limit, pace);
-        self.examine_idle(sleep)
+        match sleep {
+            // `Drive::has_acted` has examined the program after its last timer.
+            Ok(sleep) if sleep.end == SleepEnd::Acted || !sleep.silent_timers.is_empty() => {
+                Ok(sleep)
+            }
+            result => self.examine_idle(result),
+        }
     }
 
     /// Returns whether the idle program has exited, or needs a decision of the search to continue.
