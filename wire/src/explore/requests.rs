@@ -17,6 +17,10 @@ pub(super) fn sql_of(request: &ClientRequest) -> &str {
 
 pub(super) fn listens(request: &ClientRequest) -> bool {
     let sql = sql_of(request);
+    // Every request passes through here, and splitting it costs much more than this search.
+    if !sql.to_ascii_uppercase().contains("LISTEN") {
+        return false;
+    }
     let statements = sql_text::statements(sql, Dialect::Postgres).into_iter();
     let mut first_words =
         statements.filter_map(|range| sql_text::words(&sql[range], Dialect::Postgres).next());
