@@ -19,6 +19,33 @@ pub(super) struct Backoff {
     interval: Duration,
     /// Whether the supervisor has reported since the last input that the program began to wait.
     is_announced: bool,
+    /// Whether the program has sent something since the last input.
+    has_sent: bool,
+    /// Whether the supervisor reported a wait after the last input that made the program send
+    /// something. That is so if the program waits for its replies with a timeout.
+    announces_after_sending: bool,
+    /// Whether such a report is expected, so that a check before the next pause would be wasted.
+    pauses_first: bool,
+}
+
+impl Backoff {
+    fn note_input(&mut self) {
+        let was_announced = std::mem::take(&mut self.is_announced);
+        if std::mem::take(&mut self.has_sent) {
+            self.announces_after_sending = was_announced;
+        }
+        self.restart(was_announced);
+    }
+
+    fn note_sending(&mut self) {
+        self.has_sent = true;
+        self.restart(self.announces_after_sending && !self.is_announced);
+    }
+
+    fn restart(&mut self, expects_announcement: bool) {
+        self.pauses_first = expects_announcement;
+        self.interval = ANNOUNCEMENT_PATIENCE * u32::from(expects_announcement);
+    }
 }
 
 impl Instance {
@@ -47,8 +74,7 @@ impl Instance {
 
 impl Driven for Instance {
     fn give(&mut self, input: Input<'_>) {
-        let is_announced = std::mem::take(&mut self.backoff.is_announced);
-        self.backoff.interval = ANNOUNCEMENT_PATIENCE * u32::from(is_announced);
+        self.backoff.note_input();
         match input {
             Input::Send(connection, bytes) => self.send(connection, bytes),
             Input::Close(connection) => self.close(connection),
@@ -64,9 +90,10 @@ impl Driven for Instance {
     }
 
     fn react(&mut self) -> Result<Reaction, ProgramError> {
-        let is_idle = self.is_idle()?;
+        let is_too_early = std::mem::take(&mut self.backoff.pauses_first) && !self.has_exited;
+        let is_idle = !is_too_early && self.is_idle()?;
         if !self.activities.is_empty() {
-            self.backoff.interval = Duration::ZERO;
+            self.backoff.note_sending();
         }
         let mut reaction = self.take_traffic();
         if is_idle {
