@@ -1,0 +1,32 @@
+"""A worker that polls once a second, while 16 spare threads wait for work that never comes.
+
+With an argument, the worker makes that many polls, a few milliseconds apart, and exits.
+"""
+
+import itertools
+import os
+import sys
+import threading
+import time
+
+import psycopg
+
+is_bare = len(sys.argv) > 1
+interval = 0.003 if is_bare else 1
+
+
+def rounds():
+    return range(int(sys.argv[1])) if is_bare else itertools.count()
+
+
+def spare():
+    for _ in rounds():
+        threading.Event().wait(interval)
+
+
+for _ in range(16):
+    threading.Thread(target=spare, daemon=not is_bare).start()
+with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
+    for _ in rounds():
+        db.execute("UPDATE job SET runs = runs + 1 WHERE runs = 0")
+        time.sleep(interval)
