@@ -17,8 +17,14 @@ use rowlock_model::verdict::Limits;
 
 use crate::interrupt::{self, WatchGuard, Watcher};
 
-/// The time between two measurements of memory, each of which takes tens of microseconds.
+/// The shortest time between two measurements of memory, each of which takes tens of microseconds.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
+
+/// The longest time between two measurements of memory, as a multiple of [`SAMPLE_INTERVAL`].
+const SAMPLE_INTERVALS_MAX: u64 = 16;
+
+/// More memory than a thread can fill during [`SAMPLE_INTERVAL`], in bytes.
+const INTERVAL_GROWTH_BYTES: u64 = 64 << 20;
 
 /// The smallest limit on measured memory, in bytes. Merely running the code makes the program's own
 /// pages resident.
@@ -129,7 +135,7 @@ impl Watcher for LimitWatcher {
         let additional = additional_bytes as u64;
         meter.reserved = meter.reserved.saturating_add(additional);
         if time >= meter.next_sample || meter.reserved > limit / 16 {
-            meter.update(Sample::take(), time);
+            meter.update(Sample::take(), time, limit);
         }
         let is_full = meter.exceeds(limit, additional);
         is_full.then(|| format!("memory limit of {} bytes", self.memory_bytes))
@@ -179,6 +185,13 @@ thread_local! {
     static LAST_USAGE: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
 }
 
+/// Returns the time until the next measurement, for work that is `headroom_bytes` below its limit.
+/// Far from the limit, frequent measurements would only slow down a check that mostly waits for programs.
+fn sample_interval(headroom_bytes: u64) -> Duration {
+    let intervals = (headroom_bytes / INTERVAL_GROWTH_BYTES).clamp(1, SAMPLE_INTERVALS_MAX);
+    SAMPLE_INTERVAL * intervals as u32
+}
+
 /// Measures the memory that the work on this thread uses.
 struct MemoryMeter {
     start: Sample,
@@ -205,14 +218,15 @@ impl MemoryMeter {
         }
     }
 
-    fn update(&mut self, sample: Sample, time: Instant) {
+    fn update(&mut self, sample: Sample, time: Instant, limit: u64) {
         if let Some(released) = self.start.resident_bytes.checked_sub(sample.resident_bytes) {
             self.retained = self.retained.saturating_sub(released);
             self.start = sample;
         }
         self.growth = sample.growth_since(&self.start);
         self.reserved = 0;
-        self.next_sample = time + SAMPLE_INTERVAL;
+        let headroom = limit.saturating_sub(self.retained + self.growth);
+        self.next_sample = time + sample_interval(headroom);
         LAST_USAGE.set((sample.resident_bytes, self.retained + self.growth));
     }
 
@@ -221,5 +235,17 @@ impl MemoryMeter {
         let has_outgrown_retained = self.growth > limit / 16;
         self.growth.saturating_add(additional) > limit
             || (has_outgrown_retained && self.retained + self.growth > limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_measured_more_often_near_its_limit() {
+        let millis =
+            [0, 100 << 20, 256 << 20, u64::MAX].map(|bytes| sample_interval(bytes).as_millis());
+        assert_eq!(millis, [4, 4, 16, 64]);
     }
 }
