@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use nix::libc;
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
-    SeccompFilter, SeccompRule, TargetArch,
+    SeccompFilter, SeccompRule,
 };
 
+use super::arch::FILTER_TARGET;
 use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
@@ -148,7 +149,7 @@ pub(super) fn to_bytes(filter: &BpfProgram) -> Vec<u8> {
 fn stop_at(rules: BTreeMap<i64, Vec<SeccompRule>>) -> Result<BpfProgram, BackendError> {
     let otherwise = SeccompAction::Allow;
     let on_match = SeccompAction::Trace(0);
-    SeccompFilter::new(rules, otherwise, on_match, TargetArch::x86_64)?.try_into()
+    SeccompFilter::new(rules, otherwise, on_match, FILTER_TARGET)?.try_into()
 }
 
 /// Returns a rule that compares the 32-bit argument at a position with a value.

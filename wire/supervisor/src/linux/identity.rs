@@ -3,10 +3,10 @@
 use std::fs;
 
 use nix::libc;
-use nix::sys::ptrace;
 use nix::unistd::Pid;
 use rand_core::Rng;
 
+use super::arch::Registers;
 use super::memory::Memory;
 use super::tracer::{Answer, Call, OnExit, State};
 
@@ -128,7 +128,7 @@ impl State {
     /// getauxval(3).
     pub(super) fn patch_auxiliary_vector(&mut self, tid: Pid) -> nix::Result<()> {
         let memory = Memory(tid);
-        let mut address = ptrace::getregs(tid)?.rsp + 8;
+        let mut address = Registers::read(tid)?.stack_pointer() + 8;
         for _list in ["arguments", "environment"] {
             while memory.read_word(address)? != 0 {
                 address += 8;

@@ -1,5 +1,6 @@
 //! Supervision on Linux.
 //!
+//! * `arch` has the registers and the machine code of the processor.
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
@@ -13,6 +14,7 @@
 //!   they use the private files of `copies`.
 //! * `journal` undoes the changes in a view.
 
+mod arch;
 mod copies;
 mod files;
 mod filter;

@@ -320,12 +320,6 @@ fn apply(decision: Decision, call: &Call) -> nix::Result<Option<Answer>> {
         Decision::Execute => Ok(None),
         Decision::Succeed => Ok(Some(Answer::Return(0))),
         Decision::Refuse => Err(Errno::EAGAIN),
-        Decision::Stop => {
-            let number = libc::SYS_pause;
-            Ok(Some(Answer::Change(
-                Call { number, ..*call },
-                OnExit::Repeat,
-            )))
-        }
+        Decision::Stop => Ok(Some(Answer::Change(Call::pause(call.tid), OnExit::Repeat))),
     }
 }

@@ -293,7 +293,7 @@ impl State {
             });
         }
         if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep) {
-            endless.number = libc::SYS_pause;
+            endless = Call::pause(call.tid);
         }
         let deadline = match self.thread(call.tid).interrupted.take() {
             Some((restarted, wait)) if restarted == *call && !is_absolute => wait.deadline,

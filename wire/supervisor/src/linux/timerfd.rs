@@ -15,17 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::sys::ptrace;
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
+use super::arch::Registers;
 use super::errno;
 use super::tracer::{Answer, Call, OnExit, State};
 use super::view::View;
 use crate::sys;
-
-/// The part of the stack below its pointer that a function may use, in the x86-64 ABI.
-const RED_ZONE_BYTES: u64 = 128;
 
 static CAN_COPY_DESCRIPTORS: LazyLock<bool> = LazyLock::new(|| {
     io::pipe()
@@ -79,7 +76,7 @@ impl State {
         self.timer_pipes
             .insert(fs::metadata(&pipe.path).map_err(errno)?.ino());
         let path = [pipe.path.as_os_str().as_bytes(), b"\0"].concat();
-        let address = ptrace::getregs(call.tid)?.rsp - RED_ZONE_BYTES - path.len() as u64;
+        let address = Registers::read(call.tid)?.unused_stack(path.len());
         call.memory().write(address, &path)?;
         self.thread(call.tid).timer_pipe = Some(pipe);
         // Open the pipe for writing too. It then always has a writer, so a read blocks instead of

@@ -12,13 +12,14 @@ use std::process::ExitStatus;
 use std::sync::Mutex;
 
 use nix::errno::Errno;
-use nix::libc::{self, user_regs_struct};
+use nix::libc;
 use nix::sys::ptrace::{self, Options};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
+use super::arch::Registers;
 use super::files::{self, FileLog};
 use super::identity::TAKES_PID;
 use super::ipc::IPC;
@@ -43,8 +44,6 @@ const OPTIONS: Options = Options::PTRACE_O_EXITKILL
 /// The signal that `PTRACE_O_TRACESYSGOOD` reports at the exit of a system call.
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
 
-const SYSCALL_INSTRUCTION_BYTES: u64 = 2;
-
 /// The maximum number of distinct denied attempts that are recorded. Essential and inessential
 /// attempts are counted separately, so that harmless ones cannot crowd out the others.
 const ATTEMPTS_MAX: usize = 32;
@@ -58,23 +57,14 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn load(tid: Pid, r: &user_regs_struct) -> Call {
+    /// Returns a call that waits until a signal or the tracer interrupts it. It is a `ppoll` without
+    /// descriptors or a timeout, because not every processor has `pause`.
+    pub(super) fn pause(tid: Pid) -> Call {
         Call {
             tid,
-            number: r.orig_rax as i64,
-            args: [r.rdi, r.rsi, r.rdx, r.r10, r.r8, r.r9],
+            number: libc::SYS_ppoll,
+            args: [0; 6],
         }
-    }
-
-    fn store(&self, r: &mut user_regs_struct) {
-        r.orig_rax = self.number as u64;
-        [r.rdi, r.rsi, r.rdx, r.r10, r.r8, r.r9] = self.args;
-    }
-
-    /// Moves a thread back to the instruction of this call, and returns the value that `rax` must have there.
-    fn repeat(&self, r: &mut user_regs_struct) -> i64 {
-        r.rip -= SYSCALL_INSTRUCTION_BYTES;
-        self.number
     }
 
     pub(super) fn memory(&self) -> Memory {
@@ -117,7 +107,7 @@ pub(super) enum OnExit {
     /// The call was a `bind` whose port the supervisor has replaced. The value is the port that the
     /// program asked for.
     EndMovedBind(u16),
-    /// The call was replaced with another one, such as `pause`. The thread now makes its original
+    /// The call was replaced with another one, such as [`Call::pause`]. The thread now makes its original
     /// call again.
     Repeat,
     /// The call was an `fstat` on the SQLite database. The device number in its result is to be
@@ -401,7 +391,7 @@ impl State {
 
     fn add_child(&mut self, tid: Pid) -> nix::Result<()> {
         let child = Pid::from_raw(ptrace::getevent(tid)? as i32);
-        let call = Call::load(tid, &ptrace::getregs(tid)?);
+        let call = Registers::read(tid)?.call();
         let is_virtual = self.config.environment.is_some();
         let is_released = self.releases_children && self.processes.first() == Some(&tid);
         let creator = self.thread(tid);
@@ -430,21 +420,18 @@ impl State {
     }
 
     fn enter_call(&mut self, tid: Pid) -> nix::Result<()> {
-        let mut registers = ptrace::getregs(tid)?;
-        let call = Call::load(tid, &registers);
+        let mut registers = Registers::read(tid)?;
+        let call = registers.call();
         let answer = self.answer(&call);
         match answer.unwrap_or_else(|errno| Answer::Return(-(errno as i64))) {
             Answer::Proceed => return Ok(()),
-            Answer::Return(result) => {
-                registers.orig_rax = !0;
-                registers.rax = result as u64;
-            }
+            Answer::Return(result) => registers.skip_call(result),
             Answer::Change(changed, on_exit) => {
-                changed.store(&mut registers);
+                registers.replace_call(&changed);
                 self.thread(tid).pending = Some((call, on_exit));
             }
         }
-        ptrace::setregs(tid, registers)
+        registers.write()
     }
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
@@ -504,18 +491,22 @@ impl State {
         let Some((call, on_exit)) = self.thread(tid).pending.take() else {
             return Ok(());
         };
-        let mut registers = ptrace::getregs(tid)?;
-        let result = registers.rax as i64;
-        registers.rax = match on_exit {
+        let mut registers = Registers::read(tid)?;
+        let result = registers.result();
+        let mut repeat = || {
+            registers.prepare_call(&call, registers.call_address());
+            registers.write()
+        };
+        let result = match on_exit {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
             OnExit::ReplaceSuccess(_) | OnExit::EndScratch if result < 0 => result,
             OnExit::ReplaceSuccess(value) => value,
             OnExit::EndScratch => {
                 self.thread(tid).scratch = Some(result as u64);
-                call.repeat(&mut registers)
+                return repeat();
             }
-            OnExit::Repeat => call.repeat(&mut registers),
+            OnExit::Repeat => return repeat(),
             OnExit::SeparateConnection => separate_connection(&call, result),
             OnExit::RestoreAddress(bytes, length) => {
                 if self.overwritten_address(&call).is_none() {
@@ -528,8 +519,8 @@ impl State {
             OnExit::EndBind => self.end_bind(&call, result),
             OnExit::EndMovedBind(port) => self.end_moved_bind(&call, port, result),
             OnExit::TranslateChild => self.virtual_pid(result),
-        } as u64;
-        call.store(&mut registers);
-        ptrace::setregs(tid, registers)
+        };
+        registers.finish_call(&call, result);
+        registers.write()
     }
 }

@@ -15,9 +15,9 @@
 //! runtime.
 
 use nix::libc;
-use nix::sys::ptrace;
 use nix::unistd::Pid;
 
+use super::arch::Registers;
 use super::runtimes::has_managed_runtime;
 use super::sleepers::Sleepers;
 use super::time::Timer;
@@ -110,9 +110,7 @@ impl State {
     /// Tells the [`Sleepers`] about the system call at which a thread is stopped, and about the signal
     /// that it will get. Returns the call, or `None` if the thread has been killed.
     fn note_call(&mut self, tid: Pid, signal: i32) -> Option<Call> {
-        let call = ptrace::getregs(tid)
-            .ok()
-            .map(|registers| Call::load(tid, &registers));
+        let call = Registers::read(tid).ok().map(|registers| registers.call());
         let sleepers = &mut self.turn.sleepers;
         match &call {
             Some(call) if signal == 0 => {
