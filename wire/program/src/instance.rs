@@ -185,6 +185,7 @@ impl Instance {
             sqlite: sqlite.clone(),
             ..Config::default()
         };
+        let has_virtual_time = config.has_virtual_monotonic_clock();
         let process = Process::start(kind, addresses, config, view, &variables)?;
         Ok(Instance {
             process,
@@ -200,7 +201,7 @@ impl Instance {
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
-            has_virtual_time: has_virtual_timers || environment.is_some_and(|e| e.has_virtual_time),
+            has_virtual_time,
             server_clock: has_virtual_timers.then(ServerClock::start),
             is_settled: false,
             is_freshly_polled: false,

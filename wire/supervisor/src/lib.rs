@@ -2,7 +2,8 @@
 //! and keeps them from connecting to other servers and from changing anything outside their [`View`].
 //!
 //! A seccomp filter stops the program at the system calls that concern these, and a thread of this
-//! process answers them through ptrace(2). The vDSO is hidden, so that reading a clock is a system
+//! process answers them through ptrace(2). The vDSO is replaced, so that the program reads the
+//! monotonic clock from memory that it shares with the supervisor, and other clocks with a system
 //! call. A wait with a timeout is turned into a wait without one, which [`Supervisor::expire_next`]
 //! interrupts when the timeout is to expire. This works for any language, and for static
 //! executables.
@@ -12,8 +13,8 @@
 //! # Safety
 //!
 //! All `unsafe` code of this crate is in the module `sys`. The memory of a program is accessed only
-//! through system calls that validate the addresses, so nothing that a program does can affect the
-//! memory of this process.
+//! through system calls that validate the addresses, so a program cannot corrupt the memory of this
+//! process. The only shared memory is that of the clock, which consists of atomic integers.
 
 mod cost;
 mod descriptor_limit;
@@ -70,6 +71,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns whether the program's timers and its monotonic clock are virtual.
+    pub fn has_virtual_monotonic_clock(&self) -> bool {
+        self.has_virtual_timers || self.environment.is_some_and(|e| e.has_virtual_time)
+    }
+
     /// Returns whether no feature is enabled, in which case the program needs no supervisor.
     pub fn is_empty(&self) -> bool {
         self.environment.is_none()

@@ -2,8 +2,8 @@
 //!
 //! Two invariants cover them. Code that runs between `fork` and `exec` makes only system calls: it
 //! does not allocate or take a lock, which another thread may have held at the `fork`. And a raw
-//! system call gets only integers, or pointers to local variables that outlive the call. The one
-//! exception is `in_helper_process`, whose own comment explains why it is sound.
+//! system call gets only integers, or pointers to local variables that outlive the call. The
+//! exceptions are `in_helper_process` and `SharedWords`, whose comments explain why they are sound.
 
 #![expect(unsafe_code, reason = "see the module documentation")]
 
@@ -66,6 +66,7 @@ mod linux {
     use std::panic::{self, AssertUnwindSafe};
     use std::path::Path;
     use std::process::Command;
+    use std::sync::atomic::AtomicU64;
     use std::time::Duration;
     use std::{ptr, thread};
 
@@ -270,6 +271,27 @@ mod linux {
         Ok((Pid::from_raw(Errno::result(tid)?), status))
     }
 
+    /// Waits for one tracee to stop, and returns the signal of the stop, with any ptrace event in
+    /// the second byte. Fails with `ESRCH` if the tracee has ended instead, and leaves the report of
+    /// that end to [`wait_for_tracee`].
+    pub(crate) fn wait_for_stop(tid: Pid) -> nix::Result<i32> {
+        let options = libc::WEXITED | libc::WSTOPPED | libc::WNOWAIT | libc::__WALL;
+        loop {
+            // SAFETY: `siginfo_t` consists of integers, for which zeros are valid, and `info`
+            // outlives the call.
+            let (result, code, status) = unsafe {
+                let mut info: libc::siginfo_t = std::mem::zeroed();
+                let result = libc::waitid(libc::P_PID, tid.as_raw() as u32, &mut info, options);
+                (Errno::result(result), info.si_code, info.si_status())
+            };
+            match result {
+                Err(Errno::EINTR) => {}
+                Ok(_) if code == libc::CLD_TRAPPED => return Ok(status),
+                _ => return Err(Errno::ESRCH),
+            }
+        }
+    }
+
     /// Lets [`wake_tracer`] interrupt the calling thread.
     pub(crate) fn accept_wakeups() {
         extern "C" fn do_nothing(_: libc::c_int) {}
@@ -282,10 +304,13 @@ mod linux {
 
     /// Makes [`wait_for_tracee`] fail with `EINTR` on a thread of this process.
     pub(crate) fn wake_tracer(tid: Pid) {
-        let process = Pid::this().as_raw();
-        let signal = WAKEUP as libc::c_int;
+        signal_thread(Pid::this(), tid, WAKEUP as libc::c_int);
+    }
+
+    /// Sends a signal, which may be a real-time signal, to one thread.
+    pub(crate) fn signal_thread(process: Pid, tid: Pid, signal: i32) {
         // SAFETY: The call takes integers.
-        unsafe { libc::syscall(libc::SYS_tgkill, process, tid.as_raw(), signal) };
+        unsafe { libc::syscall(libc::SYS_tgkill, process.as_raw(), tid.as_raw(), signal) };
     }
 
     /// Resumes a tracee with a signal, which may be a real-time signal or 0.
@@ -301,15 +326,50 @@ mod linux {
 
     /// Interrupts the system call of one thread with `SIGSTOP`, which cannot be blocked.
     pub(crate) fn interrupt(process: Pid, tid: Pid) {
-        // SAFETY: The call takes integers.
-        unsafe {
-            libc::syscall(
-                libc::SYS_tgkill,
-                process.as_raw(),
-                tid.as_raw(),
-                libc::SIGSTOP,
-            )
-        };
+        signal_thread(process, tid, libc::SIGSTOP);
+    }
+
+    /// The first `N` words of a file, in memory that is shared with other processes.
+    #[derive(Debug)]
+    pub(crate) struct SharedWords<const N: usize>(*mut libc::c_void);
+
+    // SAFETY: The mapping belongs to this value, and is accessed only atomically.
+    unsafe impl<const N: usize> Send for SharedWords<N> {}
+
+    impl<const N: usize> SharedWords<N> {
+        const BYTES: usize = size_of::<[AtomicU64; N]>();
+
+        /// Maps a file that is open for writing. The file must keep a length of at least `N` words,
+        /// or else an access ends this process with `SIGBUS`.
+        pub(crate) fn map(file: &File) -> nix::Result<Self> {
+            let protection = libc::PROT_READ | libc::PROT_WRITE;
+            let file = file.as_raw_fd();
+            // SAFETY: The kernel chooses the address, so no existing memory is replaced.
+            let address = unsafe {
+                libc::mmap(
+                    ptr::null_mut(),
+                    Self::BYTES,
+                    protection,
+                    libc::MAP_SHARED,
+                    file,
+                    0,
+                )
+            };
+            Errno::result(address).map(SharedWords)
+        }
+
+        pub(crate) fn get(&self) -> &[AtomicU64; N] {
+            // SAFETY: The memory is aligned, and stays mapped until `self` is dropped. Any bits are
+            // a valid atomic integer, which other processes may change at any time.
+            unsafe { &*self.0.cast() }
+        }
+    }
+
+    impl<const N: usize> Drop for SharedWords<N> {
+        fn drop(&mut self) {
+            // SAFETY: No reference to the mapping outlives `self`.
+            unsafe { libc::munmap(self.0, Self::BYTES) };
+        }
     }
 
     /// Returns whether `process_vm_readv` or `process_vm_writev` succeeds for no bytes.

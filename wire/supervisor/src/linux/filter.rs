@@ -100,7 +100,7 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
         let readings = readings.into_iter().collect::<Result<_, _>>()?;
         rules.insert(libc::SYS_clock_gettime, readings);
     }
-    if has_virtual_time || has_virtual_timers {
+    if config.has_virtual_monotonic_clock() {
         let always = TIMERS.into_iter().chain(UNAVAILABLE);
         rules.extend(always.map(|number| (number, vec![])));
         for (number, timeout, _) in WAITS {

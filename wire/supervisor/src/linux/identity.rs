@@ -120,9 +120,10 @@ impl State {
         }
     }
 
-    /// Hides the vDSO from a program that has just been loaded, so that it has to make system calls
-    /// to read the clocks. If the program has a seed, also replaces the random bytes of `AT_RANDOM`
-    /// with seeded ones.
+    /// Keeps a program that has just been loaded from reading the real clocks in the kernel's vDSO.
+    /// The program gets [another vDSO](super::vdso) if its monotonic clock is virtual. Otherwise, or
+    /// if that fails, it gets none, and reads all clocks with system calls. If the program has a
+    /// seed, also replaces the random bytes of `AT_RANDOM` with seeded ones.
     ///
     /// The stack holds `argc`, two null-terminated lists and the auxiliary vector; see
     /// getauxval(3).
@@ -138,7 +139,16 @@ impl State {
         loop {
             match memory.read_word(address)? {
                 libc::AT_NULL => return Ok(()),
-                libc::AT_SYSINFO_EHDR => memory.write(address, &libc::AT_IGNORE.to_ne_bytes())?,
+                libc::AT_SYSINFO_EHDR => {
+                    let original = memory.read_word(address + 8)?;
+                    if self.config.has_virtual_monotonic_clock()
+                        && let Ok(replacement) = self.replace_vdso(tid, original)
+                    {
+                        memory.write(address + 8, &replacement.to_ne_bytes())?;
+                    } else {
+                        memory.write(address, &libc::AT_IGNORE.to_ne_bytes())?;
+                    }
+                }
                 libc::AT_RANDOM if self.config.environment.is_some() => {
                     self.fill_random(tid, memory.read_word(address + 8)?, 16)?;
                 }

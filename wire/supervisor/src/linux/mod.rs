@@ -4,6 +4,8 @@
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
+//! * `monotonic` keeps the monotonic clock in shared memory, and `vdso` makes a program read it there.
+//! * `injection` makes a program execute system calls for the supervisor.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
@@ -16,14 +18,17 @@
 
 mod arch;
 mod copies;
+mod elf;
 mod files;
 mod filter;
 mod identity;
+mod injection;
 mod ipc;
 mod journal;
 mod layout;
 mod listeners;
 mod memory;
+mod monotonic;
 mod network;
 mod overlay;
 mod paths;
@@ -36,6 +41,7 @@ mod time;
 mod timerfd;
 mod tracer;
 mod turns;
+mod vdso;
 mod view;
 
 use std::io;
@@ -231,13 +237,12 @@ impl Supervisor {
 
     /// Returns the time on the monotonic clock since the start.
     pub fn elapsed(&self) -> Duration {
-        lock(&self.state).clock.elapsed
+        lock(&self.state).clock.elapsed()
     }
 
     /// Moves the monotonic clock forward to `elapsed`, without expiring any timer.
     pub fn set_elapsed(&self, elapsed: Duration) {
-        let clock = &mut lock(&self.state).clock;
-        clock.elapsed = clock.elapsed.max(elapsed);
+        lock(&self.state).clock.monotonic.advance_to(elapsed);
     }
 
     /// Sets the virtual wall clock, in microseconds since 1970-01-01 UTC. Each reading by a thread
@@ -254,7 +259,7 @@ impl Supervisor {
 
     /// Returns whether the program has read the monotonic clock since the last call.
     pub fn take_monotonic_clock_read(&self) -> bool {
-        std::mem::take(&mut lock(&self.state).clock.is_monotonic_read)
+        lock(&self.state).clock.monotonic.take_read()
     }
 
     /// Returns the value of [`elapsed`](Self::elapsed) at which the first timer is due.

@@ -10,6 +10,8 @@ use std::os::unix::fs::FileExt;
 
 use nix::unistd::Pid;
 
+use super::elf::{self, MAGIC, number};
+
 /// A function of the native interface that each runtime exports: the JVM; Node.js, Deno and Bun; .NET;
 /// and Erlang.
 const INTERFACES: [&str; 4] = [
@@ -21,12 +23,6 @@ const INTERFACES: [&str; 4] = [
 
 /// The name of a section in every program that contains Go's runtime, with its terminator.
 const GO_SECTION: &[u8] = b".go.buildinfo\0";
-
-/// The start of a 64-bit ELF file in little-endian order.
-const MAGIC: [u8; 6] = *b"\x7fELF\x02\x01";
-
-/// The size of `Elf64_Shdr`.
-const SECTION_HEADER_BYTES: usize = 64;
 
 /// The type of the section with the hash table of the exported symbols.
 const SHT_GNU_HASH: u64 = 0x6fff_fff6;
@@ -50,39 +46,19 @@ fn path_of_code(line: &str) -> Option<&str> {
     permissions.contains('x').then_some(path)
 }
 
-/// Decodes a little-endian number of up to eight bytes.
-fn number(bytes: &[u8]) -> u64 {
-    let digits = bytes.iter().rev();
-    digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
-}
-
 fn read(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, offset)?;
     Ok(bytes)
 }
 
-/// The fields of a section's header that are needed here.
-struct Section {
-    /// The offset of its name in the section that has the names.
-    name: u64,
-    kind: u64,
-    offset: u64,
-}
-
 fn contains_runtime(file: &File) -> io::Result<bool> {
-    let header = read(file, 0, 64)?;
+    let header = read(file, 0, elf::HEADER_BYTES)?;
     if !header.starts_with(&MAGIC) {
         return Ok(false);
     }
-    let count = number(&header[60..62]) as usize;
-    let table = read(file, number(&header[40..48]), count * SECTION_HEADER_BYTES)?;
-    let sections = table.chunks(SECTION_HEADER_BYTES).map(|header| Section {
-        name: number(&header[0..4]),
-        kind: number(&header[4..8]),
-        offset: number(&header[24..32]),
-    });
-    let sections = Vec::from_iter(sections);
+    let table = elf::section_table(&header);
+    let sections = elf::sections(&read(file, table.start as u64, table.len())?);
     for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
         for symbol in INTERFACES {
             if exports(file, hash_table.offset, symbol)? {

@@ -134,7 +134,7 @@ impl State {
             program: *program,
             process: thread.process.as_raw(),
             thread: thread.number,
-            now: self.clock.elapsed,
+            now: self.clock.elapsed(),
         };
         Some((file, caller))
     }
@@ -290,7 +290,8 @@ impl State {
             .iter()
             .find(|(_, thread)| thread.number == number);
         if let (Some((tid, thread)), Some((file, program))) = (thread, &self.config.sqlite) {
-            file.scheduler().allow(*program, number, self.clock.elapsed);
+            file.scheduler()
+                .allow(*program, number, self.clock.elapsed());
             sys::interrupt(thread.process, *tid);
         }
     }

@@ -9,11 +9,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::memory::{TIMESPEC, TIMEVAL};
+use super::monotonic::{BOOT, MonotonicClock};
 use super::tracer::{Answer, Call, OnExit, State};
 use crate::{Cost, sys};
-
-/// The reading of the monotonic clock at the start.
-const BOOT: Duration = Duration::from_secs(100_000);
 
 /// An absolute deadline later than this is taken to be a time on the wall clock. The monotonic
 /// clock never gets this high.
@@ -120,7 +118,7 @@ pub(super) enum Timer {
 
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    pub(super) elapsed: Duration,
+    pub(super) monotonic: MonotonicClock,
     /// The virtual time of day since the Unix epoch, or `None` if none has been set.
     wall: Option<Duration>,
     /// The time of day at which `elapsed` was zero. If this is set and `wall` is not, the wall
@@ -131,13 +129,16 @@ pub(super) struct Clock {
     /// The number of readings by each thread since the wall clock was set.
     wall_ticks: BTreeMap<Pid, u64>,
     pub(super) is_wall_read: bool,
-    /// Whether the monotonic clock has been read since this was last reset.
-    pub(super) is_monotonic_read: bool,
     /// The deadline and the interval of each armed alarm and timerfd.
     armed: BTreeMap<Timer, (Duration, Duration)>,
 }
 
 impl Clock {
+    /// Returns the time on the monotonic clock since the start.
+    pub(super) fn elapsed(&self) -> Duration {
+        self.monotonic.elapsed()
+    }
+
     pub(super) fn set_wall(&mut self, micros: i64) {
         self.wall = Some(Duration::from_micros(micros.max(0).unsigned_abs()));
         self.wall_ticks.clear();
@@ -149,21 +150,8 @@ impl Clock {
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
         };
-        let running = self.wall_at_start.map(|start| start + self.elapsed);
+        let running = self.wall_at_start.map(|start| start + self.elapsed());
         self.wall.or(running).unwrap_or_else(real)
-    }
-
-    /// Advances the monotonic clock slightly for one reading. `streak` is the number of readings
-    /// that the thread has made directly before this one.
-    ///
-    /// The step is normally too small to affect the program. It grows after many consecutive
-    /// readings, so that a thread that busy-waits for a deadline reaches it.
-    fn tick(&mut self, streak: u32) {
-        self.elapsed += Duration::from_nanos(match streak {
-            0..64 => 1,
-            64..20_000 => 20,
-            _ => 100_000,
-        });
     }
 
     fn read_wall(&mut self, tid: Pid) -> Duration {
@@ -181,7 +169,7 @@ impl Clock {
         time.saturating_sub(if is_wall_time {
             self.wall()
         } else {
-            BOOT + self.elapsed
+            BOOT + self.elapsed()
         })
     }
 
@@ -195,14 +183,14 @@ impl Clock {
     /// Arms or disarms a timer.
     fn arm(&mut self, timer: Timer, delay: Option<Duration>, interval: Duration) {
         match delay.filter(|delay| *delay < FOREVER) {
-            Some(delay) => self.armed.insert(timer, (self.elapsed + delay, interval)),
+            Some(delay) => self.armed.insert(timer, (self.elapsed() + delay, interval)),
             None => self.armed.remove(&timer),
         };
     }
 
     fn remaining(&self, timer: Timer) -> (Duration, Duration) {
         let (deadline, interval) = self.armed.get(&timer).copied().unwrap_or_default();
-        (deadline.saturating_sub(self.elapsed), interval)
+        (deadline.saturating_sub(self.elapsed()), interval)
     }
 }
 
@@ -226,9 +214,9 @@ impl State {
         if reads_wall_clock(call)
             && let Some(now) = self.read_sqlite_clock(call.tid)
         {
-            self.clock.wall_at_start = Some(now - self.clock.elapsed);
+            self.clock.wall_at_start = Some(now - self.clock.elapsed());
             self.clock.wall_ticks.clear();
-            self.clock.tick(streak);
+            self.clock.monotonic.tick(streak);
         }
         match call.number {
             libc::SYS_time => {
@@ -245,11 +233,7 @@ impl State {
                 memory.write_time(second, TIMESPEC, self.clock.read_wall(call.tid))?;
             }
             // The CPU-time clocks get the same value as the monotonic clock.
-            _ => {
-                self.clock.is_monotonic_read = true;
-                self.clock.tick(streak);
-                memory.write_time(second, TIMESPEC, BOOT + self.clock.elapsed)?;
-            }
+            _ => memory.write_time(second, TIMESPEC, self.clock.monotonic.read(streak))?,
         }
         Ok(Answer::Return(0))
     }
@@ -298,7 +282,7 @@ impl State {
         let deadline = match self.thread(call.tid).interrupted.take() {
             Some((restarted, wait)) if restarted == *call && !is_absolute => wait.deadline,
             _ if duration >= FOREVER => Duration::MAX,
-            _ => self.clock.elapsed + duration,
+            _ => self.clock.elapsed() + duration,
         };
         let wait = Wait {
             deadline,
@@ -319,7 +303,7 @@ impl State {
         let is_interrupted = result == -i64::from(libc::EINTR) || RESTARTS.contains(&result);
         let remaining = wait
             .deadline
-            .saturating_sub(self.clock.elapsed)
+            .saturating_sub(self.clock.elapsed())
             .min(FOREVER);
         let memory = call.memory();
         let args = call.args;
@@ -439,7 +423,9 @@ impl State {
         // Move the clock strictly past the deadline. Otherwise an event loop that rounds the time
         // could find that its deadline has not passed yet, and would spin.
         let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(grid);
-        self.clock.elapsed = self.clock.elapsed.max(Duration::from_micros(passed));
+        self.clock
+            .monotonic
+            .advance_to(Duration::from_micros(passed));
         let (_, interval) = self.clock.remaining(timer);
         self.clock
             .arm(timer, (!interval.is_zero()).then_some(interval), interval);

@@ -22,6 +22,7 @@ use rand_core::SeedableRng;
 use super::arch::Registers;
 use super::files::{self, FileLog};
 use super::identity::TAKES_PID;
+use super::injection::run_to_exit;
 use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
@@ -42,7 +43,7 @@ const OPTIONS: Options = Options::PTRACE_O_EXITKILL
     .union(Options::PTRACE_O_TRACEVFORK);
 
 /// The signal that `PTRACE_O_TRACESYSGOOD` reports at the exit of a system call.
-const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
+pub(super) const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
 
 /// The maximum number of distinct denied attempts that are recorded. Essential and inessential
 /// attempts are counted separately, so that harmless ones cannot crowd out the others.
@@ -354,7 +355,7 @@ impl State {
         let mut signal = 0;
         let _ = match (status >> 16, libc::WSTOPSIG(status)) {
             (libc::PTRACE_EVENT_SECCOMP, _) => self.enter_call(tid),
-            (libc::PTRACE_EVENT_EXEC, _) => self.start_program(tid),
+            (libc::PTRACE_EVENT_EXEC, _) => self.end_exec(tid),
             // Each new thread begins with this stop if the process was attached with
             // `PTRACE_SEIZE`.
             (libc::PTRACE_EVENT_STOP, _) => Ok(()),
@@ -373,6 +374,12 @@ impl State {
             }
         };
         self.resume(tid, signal);
+    }
+
+    /// Handles the stop in an `execve` that has succeeded. Calls can be injected only after its exit.
+    fn end_exec(&mut self, tid: Pid) -> nix::Result<()> {
+        let exit = run_to_exit(tid);
+        self.start_program(tid).and(exit)
     }
 
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
@@ -423,6 +430,9 @@ impl State {
         let mut registers = Registers::read(tid)?;
         let call = registers.call();
         let answer = self.answer(&call);
+        if self.thread(tid).clock_streak == 0 {
+            self.clock.monotonic.end_busy_wait();
+        }
         match answer.unwrap_or_else(|errno| Answer::Return(-(errno as i64))) {
             Answer::Proceed => return Ok(()),
             Answer::Return(result) => registers.skip_call(result),
