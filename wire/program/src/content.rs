@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 const TEXT_MAX_BYTES: usize = 256 << 10;
 
 /// Collects any number of bytes in bounded memory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Content {
     start: Vec<u8>,
     /// The hash of all bytes, once they are too many to keep.

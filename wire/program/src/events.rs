@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use nix::libc::O_NONBLOCK;
 use nix::sys::stat::Mode;
@@ -32,13 +33,14 @@ const LINE_BYTES_MAX: usize = 4_096;
 /// The maximum number of bytes of events that a program may write to the pipe in one run.
 pub(crate) const TOTAL_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Debug)]
+/// A clone has the events so far, and reads from the same pipe.
+#[derive(Clone, Debug)]
 pub(crate) struct Events {
-    reader: File,
-    writer: OwnedFd,
+    reader: Arc<File>,
+    writer: Arc<OwnedFd>,
     pub(crate) path: PathBuf,
     /// The temporary directory that contains the pipe, if it is a named pipe.
-    _directory: Option<TempDir>,
+    _directory: Option<Arc<TempDir>>,
     /// `bytes` has everything that has been read from the pipe. `taken` is the number of those
     /// bytes that `take` has already consumed.
     bytes: Vec<u8>,
@@ -70,10 +72,10 @@ impl Events {
             (reader, OwnedFd::from(writer), path, Some(directory))
         };
         Ok(Events {
-            reader,
-            writer,
+            reader: Arc::new(reader),
+            writer: Arc::new(writer),
             path,
-            _directory: directory,
+            _directory: directory.map(Arc::new),
             bytes: Vec::new(),
             taken: 0,
         })
@@ -97,12 +99,17 @@ impl Events {
         let known = self.bytes.len();
         while self.bytes.len() <= TOTAL_BYTES_MAX {
             let length = self.bytes.len();
-            read_available(&self.reader, &mut self.bytes);
+            read_available(&*self.reader, &mut self.bytes);
             if self.bytes.len() == length {
                 return Ok(length > known);
             }
         }
         Err(ProgramError::TooManyEvents)
+    }
+
+    /// Empties the pipe without keeping what it held.
+    pub(crate) fn discard_pending(&self) {
+        read_available(&*self.reader, &mut Vec::new());
     }
 
     /// Returns the lines that have been read since the last call and are not blank, including a

@@ -36,34 +36,69 @@ pub const START_UP_ADVICE: &str = "Rowlock tells a worker that it is idle during
 #[derive(Debug)]
 pub(crate) struct IdleSignal {
     pub(crate) path: PathBuf,
+    /// The path that the pipe has instead while it is [hidden](Self::hide).
+    hidden_path: Option<PathBuf>,
     /// Rowlock's end of the pipe, once the program has opened the pipe or a signal has been left in
     /// it. It is kept open, because closing it would give the program the end of the file, which it
     /// would take for the signal.
     writer: Option<File>,
     is_posted: bool,
     /// Keeps alive the directory that contains the pipe, which confined programs can access too.
-    _directory: Arc<OwnDirectory>,
+    directory: Arc<OwnDirectory>,
 }
 
 fn create_pipe(path: &Path) -> io::Result<()> {
     Ok(nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)?)
 }
 
+/// Returns a path in `directory` that no pipe has had.
+fn new_path(directory: &OwnDirectory) -> PathBuf {
+    static CREATED: AtomicU64 = AtomicU64::new(0);
+    // The number is padded so that the path has the same length in every run. The length of an
+    // environment variable affects the memory addresses in a program.
+    let number = CREATED.fetch_add(1, Ordering::Relaxed);
+    directory.path().join(format!("idle-{number:010}"))
+}
+
 impl IdleSignal {
     pub(crate) fn create() -> io::Result<IdleSignal> {
-        static CREATED: AtomicU64 = AtomicU64::new(0);
         let directory = OwnDirectory::get()?;
-        // The number is padded so that the path has the same length in every run. The length of an
-        // environment variable affects the memory addresses in a program.
-        let number = CREATED.fetch_add(1, Ordering::Relaxed);
-        let path = directory.path().join(format!("idle-{number:010}"));
+        IdleSignal::create_at(new_path(&directory), directory)
+    }
+
+    /// Creates the signal for a copy of the program, which expects its pipe at the same path. All
+    /// other pipes for that path must be [hidden](Self::hide).
+    pub(crate) fn create_in_place(&self) -> io::Result<IdleSignal> {
+        IdleSignal::create_at(self.path.clone(), Arc::clone(&self.directory))
+    }
+
+    fn create_at(path: PathBuf, directory: Arc<OwnDirectory>) -> io::Result<IdleSignal> {
         create_pipe(&path)?;
         Ok(IdleSignal {
             path,
+            hidden_path: None,
             writer: None,
             is_posted: false,
-            _directory: directory,
+            directory,
         })
+    }
+
+    /// Moves the pipe away from its path, so that another copy of the program can have its own pipe
+    /// there. A program that has opened the pipe, or is waiting to do so, is not affected.
+    pub(crate) fn hide(&mut self) -> io::Result<()> {
+        if self.hidden_path.is_none() {
+            let hidden_path = new_path(&self.directory);
+            fs::rename(&self.path, &hidden_path)?;
+            self.hidden_path = Some(hidden_path);
+        }
+        Ok(())
+    }
+
+    /// Moves a [hidden](Self::hide) pipe back to its path.
+    pub(crate) fn show(&mut self) -> io::Result<()> {
+        self.hidden_path
+            .take()
+            .map_or(Ok(()), |hidden_path| fs::rename(hidden_path, &self.path))
     }
 
     /// Returns whether the program has the pipe open for reading, which is how it asks to be told
@@ -121,6 +156,6 @@ impl IdleSignal {
 
 impl Drop for IdleSignal {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
+        let _ = fs::remove_file(self.hidden_path.as_ref().unwrap_or(&self.path));
     }
 }

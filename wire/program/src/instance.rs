@@ -2,6 +2,7 @@
 
 mod driven;
 mod server_clock;
+mod templates;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -16,6 +17,8 @@ use rustix::io::Errno;
 
 use self::driven::Backoff;
 use self::server_clock::ServerClock;
+use self::templates::Origin;
+pub use self::templates::Templates;
 use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::driver::RESPONSE_PATIENCE;
 use crate::endpoint::sqlite_variables;
@@ -97,6 +100,8 @@ pub struct Instance {
     /// What is known about the program's database apart from its connections to Rowlock, such as
     /// that it has opened a SQLite file.
     database: DatabaseUse,
+    // Dropped last, because a template must outlive the process of its copy.
+    origin: Origin,
 }
 
 impl Instance {
@@ -104,6 +109,16 @@ impl Instance {
     /// and to its allowed services. With `Some(true)`, it may connect anywhere, and its connections
     /// are recorded. With `None`, they are neither restricted nor recorded.
     pub(crate) fn start(
+        program: &Program,
+        environment: Option<Environment>,
+        allows_network: Option<bool>,
+        files: &Files,
+    ) -> Result<Instance, ProgramError> {
+        Instance::start_as(Origin::Started, program, environment, allows_network, files)
+    }
+
+    fn start_as(
+        origin: Origin,
         program: &Program,
         environment: Option<Environment>,
         allows_network: Option<bool>,
@@ -183,34 +198,50 @@ impl Instance {
             has_virtual_timers,
             network,
             sqlite: sqlite.clone(),
+            may_freeze: matches!(origin, Origin::Candidate(_)),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
         let process = Process::start(kind, addresses, config, view, &variables)?;
         Ok(Instance {
+            stack_logger,
+            idle_signal,
+            http,
+            has_virtual_time,
+            server_clock: has_virtual_timers.then(ServerClock::start),
+            database: sqlite
+                .as_ref()
+                .map_or(DatabaseUse::Unknown, |_| DatabaseUse::Connected),
+            origin,
+            ..Instance::new(process, sockets, relay)
+        })
+    }
+
+    /// Returns the instance for a new process, without any of the optional features.
+    fn new(process: Process, sockets: Sockets, relay: Relay) -> Instance {
+        Instance {
             process,
             sockets,
             relay,
-            stack_logger,
-            idle_signal,
+            stack_logger: None,
+            idle_signal: None,
             awaits_idle_signal_since: None,
             has_got_idle_signal: false,
-            http,
+            http: None,
             detector: Detector::default(),
             backoff: Backoff::default(),
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
-            has_virtual_time,
-            server_clock: has_virtual_timers.then(ServerClock::start),
+            has_virtual_time: false,
+            server_clock: None,
             is_settled: false,
             is_freshly_polled: false,
             has_exited: false,
             has_failed: false,
-            database: sqlite
-                .as_ref()
-                .map_or(DatabaseUse::Unknown, |_| DatabaseUse::Connected),
-        })
+            database: DatabaseUse::Unknown,
+            origin: Origin::Started,
+        }
     }
 
     /// Returns the address that the program was given.
@@ -477,6 +508,10 @@ impl Instance {
             self.last_traffic = Instant::now();
         }
         self.is_settled = is_idle && self.has_virtual_time;
+        // Whatever the program does next depends on the caller, and is not the same in every run.
+        if is_idle && let Some(supervisor) = self.supervisor() {
+            supervisor.cancel_freezing();
+        }
         Ok(is_idle)
     }
 
@@ -756,6 +791,7 @@ impl Instance {
         if self.has_exited {
             return Ok(false);
         }
+        self.replace_if_frozen()?;
         // The pipes are read last, so that they are empty once the program has ended.
         let exit = self.process.try_wait()?;
         let ready = if std::mem::take(&mut self.is_freshly_polled) && exit.is_none() {

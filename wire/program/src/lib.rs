@@ -80,7 +80,7 @@ pub use http::credential::Credential;
 pub use http::journal::{Entry as JournalEntry, RouteMatch, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
 pub use idle_signal::START_UP_ADVICE;
-pub use instance::Instance;
+pub use instance::{Instance, Templates};
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::{

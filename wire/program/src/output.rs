@@ -15,7 +15,7 @@ use crate::sockets::read_available;
 const LOG_LIMIT_BYTES: usize = 64 << 10;
 
 /// The end of a program's log.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     tail: VecDeque<u8>,
     is_truncated: bool,
@@ -54,10 +54,10 @@ pub(crate) struct Pipes {
     pub(crate) stderr: OwnedFd,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Stream {
     /// The reading end of the pipe, or `None` once the program has closed the stream.
-    pipe: Option<File>,
+    pipe: Option<Arc<File>>,
     /// What has been read, and is not in the common log yet.
     recent: Log,
 }
@@ -66,14 +66,15 @@ impl Stream {
     fn new(pipe: OwnedFd) -> io::Result<Stream> {
         rustix::io::ioctl_fionbio(&pipe, true)?;
         Ok(Stream {
-            pipe: Some(pipe.into()),
+            pipe: Some(Arc::new(pipe.into())),
             recent: Log::default(),
         })
     }
 
     fn read(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.pipe.take_if(|pipe| read_available(pipe, &mut bytes));
+        self.pipe
+            .take_if(|pipe| read_available(&**pipe, &mut bytes));
         self.recent.append(&bytes);
         bytes
     }
@@ -84,7 +85,9 @@ impl Stream {
 /// The order in which two pipes become readable depends on timing, but a report must be the same in
 /// every run. So the log is divided into sections, typically one for each input to the program.
 /// Each section has the standard output of that period, followed by its standard error.
-#[derive(Debug, Default)]
+///
+/// A clone has the output so far, and reads from the same pipes.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Output {
     stdout: Stream,
     stderr: Stream,
@@ -107,6 +110,11 @@ impl Output {
         self.all_stdout.append(&printed);
         let errors = self.stderr.read();
         !printed.is_empty() || !errors.is_empty()
+    }
+
+    /// Empties the pipes without keeping what they held.
+    pub(crate) fn discard_pending(&self) {
+        self.clone().read();
     }
 
     /// Appends the standard output and then the standard error that have been read so far to the

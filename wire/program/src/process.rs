@@ -35,6 +35,14 @@ enum Leader {
     Forked(Control),
 }
 
+impl Leader {
+    /// Returns the leader of a supervised program, and its process ID.
+    fn traced(supervisor: Supervisor) -> (Leader, Pid) {
+        let pid = Pid::from_raw(supervisor.id()).expect("a process ID is positive");
+        (Leader::Traced(supervisor), pid)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Process {
     leader: Leader,
@@ -190,11 +198,23 @@ impl Process {
                 return Ok((Leader::Child(child), pid));
             }
             let supervisor = Supervisor::spawn(command, config).map_err(on_error)?;
-            let pid = Pid::from_raw(supervisor.id()).expect("a process ID is positive");
-            Ok((Leader::Traced(supervisor), pid))
+            Ok(Leader::traced(supervisor))
         })?;
         Cost::Start.count();
         Ok(Process::new(leader, tree, events))
+    }
+
+    /// Starts a [copy](Supervisor::copy) of a frozen program, which has the same output so far.
+    pub(crate) fn copy(&self) -> Result<Process, ProgramError> {
+        let template = self
+            .supervisor()
+            .ok_or(io::Error::from(ErrorKind::Unsupported))?;
+        // The copy has the watchdog's variable from its template.
+        let (leader, tree) = watchdog::register(|_, _| Ok(Leader::traced(template.copy()?)))?;
+        let mut copy = Process::new(leader, tree, self.events.clone());
+        copy.output = self.output.clone();
+        copy.view = self.view.clone();
+        Ok(copy)
     }
 
     pub(crate) fn supervisor(&self) -> Option<&Supervisor> {

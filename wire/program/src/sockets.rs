@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags};
@@ -121,7 +122,7 @@ impl Connection {
 
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    listener: PrivateListener,
+    listener: Arc<PrivateListener>,
     endpoint: Endpoint,
     diagnostics: Option<Diagnostics>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -134,8 +135,22 @@ impl Sockets {
     pub(crate) fn listen(protocol: WireProtocol) -> io::Result<Sockets> {
         let listener = PrivateListener::bind(0)?;
         listener.set_nonblocking()?;
+        Ok(Sockets::new(Arc::new(listener), protocol))
+    }
+
+    /// Returns sockets without connections that accept new ones at the same port as these.
+    pub(crate) fn with_same_listener(&self) -> Sockets {
+        Sockets::new(Arc::clone(&self.listener), self.endpoint.protocol)
+    }
+
+    /// Closes the connections that have not been accepted yet.
+    pub(crate) fn discard_pending(&self) {
+        while self.listener.accept().is_ok() {}
+    }
+
+    fn new(listener: Arc<PrivateListener>, protocol: WireProtocol) -> Sockets {
         let port = listener.address().port();
-        Ok(Sockets {
+        Sockets {
             listener,
             endpoint: Endpoint { protocol, port },
             diagnostics: Diagnostics::open().ok(),
@@ -143,7 +158,7 @@ impl Sockets {
             accepted: 0,
             outgoing: 0,
             relayed: 0,
-        })
+        }
     }
 
     pub(crate) fn endpoint(&self) -> Endpoint {

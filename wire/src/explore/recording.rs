@@ -37,7 +37,7 @@ use rowlock_engine::protocol::ClientReply;
 use rowlock_explorer::runtime::Rewriter;
 use rowlock_model::leftover::Leftover;
 use rowlock_model::program::Supervision;
-use rowlock_program::{Exit, Program};
+use rowlock_program::{Exit, Program, Templates};
 
 pub use self::outline::Outline;
 pub(super) use self::seed_comparison::SeedComparison;
@@ -47,7 +47,7 @@ use super::calls::{Exchange, Exchanges, Identity, RecordedCall};
 use super::http;
 use super::playback::Transcript;
 use super::requests::{describe_request, hash_of};
-use super::run::{Behavior, Run, Waking};
+use super::run::{Behavior, Run, Source, Waking};
 use super::stop::{ProgramLimits, Stop};
 use super::supervision::Denials;
 use super::symbols::{Side, Symbol, generalize, unify};
@@ -236,6 +236,7 @@ struct Node {
 pub(super) struct Recording {
     pub(super) name: String,
     program: Program,
+    templates: Templates,
     greeting: Greeting,
     pub(super) limits: ProgramLimits,
     pub(super) exchanges: Exchanges,
@@ -309,6 +310,7 @@ impl Recording {
         Recording {
             name: name.to_owned(),
             program,
+            templates: Templates::default(),
             greeting,
             limits,
             exchanges: Exchanges::default(),
@@ -515,7 +517,7 @@ impl Recording {
         input: &Input,
         recorded: Result<(Step, [Run; 2]), Stop>,
     ) -> Option<Rc<Step>> {
-        let (mut step, pair) = recorded.inspect_err(|stop| self.cut_off(stop)).ok()?;
+        let (mut step, mut pair) = recorded.inspect_err(|stop| self.cut_off(stop)).ok()?;
         let has_slept = *input == Input::Timer && !step.is_silent();
         step.wakeups = self.recorded(parent).wakeups + u32::from(has_slept);
         step.content = self.content(parent, input, &step.behavior);
@@ -523,6 +525,7 @@ impl Recording {
         step.is_repeated = step.wakeups > 0 && self.path_to(parent).iter().any(is_same);
         let is_dormant = matches!(step.behavior.waking, Waking::Never | Waking::Unknown);
         if step.behavior.exit.is_none() && !is_dormant {
+            pair.iter_mut().for_each(Run::suspend);
             self.suspended.push_back((self.nodes.len(), pair));
         }
         if self.suspended.len() > SUSPENDED_MAX {
@@ -581,6 +584,7 @@ impl Recording {
     /// together.
     fn start(&self, side: usize, time: i64, sharing: Sharing) -> Result<Run, Stop> {
         Run::start(
+            Source::Templates(&self.templates),
             &self.program,
             &self.greeting,
             self.virtuality(side, time, sharing),
@@ -599,6 +603,7 @@ impl Recording {
         self.runs_apart.set(self.runs_apart.get() + 1);
         let denials = Denials::default();
         Run::start(
+            Source::Templates(&self.templates),
             program,
             &self.greeting,
             virtuality,
@@ -628,11 +633,11 @@ impl Recording {
         self.check_progress(path)?;
         let position = self.suspended_at(node, time, sharing);
         let suspended = position.and_then(|at| self.suspended.remove(at));
-        // If a real timeout has expired in a suspended run, the pair is replaced. Whether that
-        // happens depends on the speed of the machine, so the new runs are not counted.
+        // If a suspended run cannot continue, as after a real timeout, the pair is replaced. Whether
+        // that happens depends on the machine, so the new runs are not counted.
         self.runs += if suspended.is_none() { 2 } else { 0 };
-        let usable = suspended
-            .and_then(|(_, mut pair)| (!pair.iter_mut().any(Run::has_moved_on)).then_some(pair));
+        let usable =
+            suspended.and_then(|(_, mut pair)| pair.iter_mut().all(Run::resume).then_some(pair));
         let mut pair = match usable {
             Some(pair) => {
                 self.companion = self.nodes[node].companion;

@@ -22,7 +22,9 @@ use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
-use rowlock_program::{Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program};
+use rowlock_program::{
+    Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, Templates,
+};
 
 use self::backlog::Backlog;
 use self::deferred::Deferred;
@@ -177,6 +179,15 @@ pub(super) enum WhenIdle {
     Return,
 }
 
+/// Where the process of a run comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    /// The program is started with these files, which may be the real ones.
+    New(&'a Files),
+    /// The program has private files, and is copied from one of these templates if possible.
+    Templates(&'a Templates),
+}
+
 /// A running program with its connections.
 pub(super) struct Run {
     program: Box<dyn Driven>,
@@ -222,22 +233,7 @@ pub(super) struct Run {
 impl Run {
     /// Starts a program, with a virtual clock and a seed if they are given.
     pub(super) fn start(
-        program: &Program,
-        greeting: &Greeting,
-        virtuality: Option<(VirtualClock, u64)>,
-        supervision: Supervision,
-        denials: Denials,
-    ) -> Result<Run, Stop> {
-        // One recorded run is reused for many schedules, so it gets private copies of the files
-        // that it changes.
-        let files = Files::default();
-        Run::start_in(&files, program, greeting, virtuality, supervision, denials)
-    }
-
-    /// Like [`start`](Self::start), but `files` decides whether the program changes the real files
-    /// or private copies.
-    pub(super) fn start_in(
-        files: &Files,
+        source: Source<'_>,
         program: &Program,
         greeting: &Greeting,
         virtuality: Option<(VirtualClock, u64)>,
@@ -251,8 +247,16 @@ impl Run {
         });
         count_work(START_WORK);
         let active_since = real_time_micros();
+        let program = match source {
+            Source::New(files) => {
+                program.start_driven(environment, supervision.allow_network, files)
+            }
+            Source::Templates(templates) => {
+                templates.start(program, environment, supervision.allow_network)
+            }
+        };
         Ok(Run {
-            program: program.start_driven(environment, supervision.allow_network, files)?,
+            program: program?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
@@ -280,11 +284,21 @@ impl Run {
         })
     }
 
-    /// Returns whether the program has acted on its own since it became idle, as it does when a
-    /// timeout expires.
-    pub(super) fn has_moved_on(&mut self) -> bool {
-        let reaction = self.program.react();
-        reaction.map_or(true, |reaction| self.receive(reaction))
+    /// Sets the idle run aside until [`resume`](Self::resume) is called.
+    pub(super) fn suspend(&mut self) {
+        if let Some(instance) = self.program.instance_mut() {
+            instance.suspend();
+        }
+    }
+
+    /// Returns whether a suspended run can continue from where it was. It cannot if the program has
+    /// acted on its own, as it does when a real timeout expires, or if [`Instance::resume`] fails.
+    pub(super) fn resume(&mut self) -> bool {
+        self.program.instance_mut().is_none_or(Instance::resume)
+            && self
+                .program
+                .react()
+                .is_ok_and(|reaction| !self.receive(reaction))
     }
 
     /// Returns the program's process, unless the program runs in memory.

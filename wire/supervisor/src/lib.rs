@@ -68,6 +68,10 @@ pub struct Config {
     /// program on SQLite is paused before each write to this pipe, so that other programs can run
     /// first.
     pub event_pipe: Option<PathBuf>,
+    /// Whether the program is to stop for good just before it creates its first TCP socket, and to
+    /// serve as a *template* for [`Supervisor::copy`]. A program that cannot be copied, for example
+    /// because it has a second thread, continues as usual. This needs `environment` and `view`.
+    pub may_freeze: bool,
 }
 
 impl Config {
@@ -216,7 +220,7 @@ impl Attempt {
 
 /// The initial state of a virtual environment, in which the supervisor controls a program's random
 /// numbers, its process IDs, the order of its threads and, optionally, its clocks.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Environment {
     /// Determines the random bytes and the process IDs.
     pub seed: u64,

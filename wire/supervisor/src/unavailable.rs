@@ -93,6 +93,22 @@ impl Supervisor {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    pub fn is_frozen(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn cancel_freezing(&self) {
+        match self.0 {}
+    }
+
+    pub fn copy(&self) -> io::Result<Supervisor> {
+        match self.0 {}
+    }
+
+    pub fn is_stale(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn id(&self) -> i32 {
         match self.0 {}
     }

@@ -22,7 +22,7 @@ use crate::explore::client::Client;
 use crate::explore::playback::Transcript;
 use crate::explore::recording::effects::kind_of;
 use crate::explore::requests::sql_of;
-use crate::explore::run::{Behavior, Run, WhenIdle};
+use crate::explore::run::{Behavior, Run, Source, WhenIdle};
 use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
@@ -194,8 +194,8 @@ impl Histories {
         let own = seed::nth(self.seed.seed, self.client.position, instance);
         let in_series = splitmix::nth(own.wrapping_add(u64::from(self.seed.series) << 40));
         let seed = splitmix::nth(in_series ^ time.abs_diff(self.seed.start_micros));
-        let mut run = Run::start_in(
-            &Files::default(),
+        let mut run = Run::start(
+            Source::New(&Files::default()),
             &program.clone().speaking(protocol_of(self.greeting.dialect)),
             &self.greeting,
             Some((VirtualClock::new(time, 0), seed)),

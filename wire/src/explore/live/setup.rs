@@ -14,7 +14,7 @@ use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_program::{Exit, Files, Program};
 
 use crate::explore::clock::real_time_micros;
-use crate::explore::run::Run;
+use crate::explore::run::{Run, Source};
 use crate::explore::stop::ProgramLimits;
 use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
@@ -51,8 +51,8 @@ pub fn run_setup(
     let virtuality = Some((VirtualClock::new(db.now_micros(), 0), 0));
     let denials = Denials::default();
     let files = Files::real();
-    let run = Run::start_in(
-        &files,
+    let run = Run::start(
+        Source::New(&files),
         &program,
         &greeting,
         virtuality,

@@ -26,6 +26,9 @@ use crate::explore::tokens::{Token, Tokens};
 /// and the second usually has one of these; see `next_companion`.
 const COMPANIONS: Range<u64> = 64..100;
 
+/// The number of `COMPANIONS` that a copied program keeps using once it has had all of them.
+const REUSED_COMPANIONS: u64 = 8;
+
 /// The numbers of the random seeds that are reserved for repeating a recorded history, to see
 /// whether the seed changes the program's choices. See [`SeedComparison`].
 const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
@@ -212,13 +215,29 @@ impl SeedComparison {
     }
 }
 
+/// Returns the number of the second run's seed in the pair that follows `earlier_pairs` others.
+///
+/// A new seed costs a real start even if the program `is_copied`, because a runtime draws its random
+/// numbers while it starts. Each seed gets one run anyway, since it may be the only one that takes
+/// a rare branch. After that, a copied program alternates among a few seeds that have templates.
+fn companion(earlier_pairs: u64, is_copied: bool) -> u64 {
+    let count = COMPANIONS.end - COMPANIONS.start;
+    let period = if is_copied && earlier_pairs >= count {
+        REUSED_COMPANIONS
+    } else {
+        count
+    };
+    let position = earlier_pairs.checked_sub(count).unwrap_or(earlier_pairs);
+    COMPANIONS.start + position % period
+}
+
 impl Recording {
     /// Returns the number of the random seed for the second run of a new pair that records for all
     /// instances. The first run always has seed 1. Two seeds can lead to the same choice by chance,
     /// so later pairs use other seeds, which needs no extra run.
     pub(super) fn next_companion(&self) -> u64 {
         if self.seeds.may_repeat && self.nodes.len() > 1 {
-            COMPANIONS.start + self.runs / 2 % (COMPANIONS.end - COMPANIONS.start)
+            companion(self.runs / 2, self.templates.are_in_use())
         } else {
             2
         }
@@ -405,6 +424,16 @@ pub(super) fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copied_program_gets_every_seed_before_it_repeats_a_few() {
+        let seeds = |pairs: Range<u64>, is_copied| {
+            BTreeSet::from_iter(pairs.map(|pair| companion(pair, is_copied)))
+        };
+        assert_eq!(seeds(1..37, true), COMPANIONS.collect());
+        assert_eq!(seeds(37..500, true).len(), 8);
+        assert_eq!(seeds(37..500, false), COMPANIONS.collect());
+    }
 
     #[test]
     fn tokens_are_told_from_names() {

@@ -113,6 +113,8 @@ impl Registers {
     /// The thread must not be at the entry of another call.
     pub(super) fn prepare_call(&mut self, call: &Call, address: u64) {
         self.finish_call(call, call.number);
+        // Otherwise the kernel could restart a call that the stop has interrupted.
+        self.values.orig_rax = !0;
         self.values.rip = address;
     }
 

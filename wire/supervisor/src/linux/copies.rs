@@ -235,6 +235,11 @@ impl Copies {
         lock(&self.processes).insert(process);
     }
 
+    /// Forgets the other processes that have used the view, because they will not run again.
+    pub(super) fn keep_only_processes(&self, processes: &[Pid]) {
+        lock(&self.processes).retain(|process| processes.contains(process));
+    }
+
     /// Returns whether a process that uses these private copies has the real file at `path` open.
     pub(super) fn is_open(&self, path: &Path) -> bool {
         lock(&self.processes).iter().any(|process| {

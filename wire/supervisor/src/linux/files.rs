@@ -152,7 +152,7 @@ pub(super) fn changed_path(call: &Call) -> Option<PathBuf> {
 }
 
 /// What a program has done with the files of its view.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FileLog {
     /// The distinct regular files that the program has opened for writing, or has tried to. Only
     /// the first `WRITTEN_MAX` are recorded.
@@ -358,6 +358,18 @@ fn move_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 impl State {
+    /// Returns whether a call may leave a change in the program's view that a new view would not
+    /// have. Opening `/dev/null` or the pipe for events leaves none, for example.
+    pub(super) fn may_change_view(&self, call: &Call) -> bool {
+        let Some(view) = &self.config.view else {
+            return false;
+        };
+        Change::read(call, view).is_some_and(|change| {
+            let mut paths = change.destination.iter().chain([&change.path]);
+            paths.any(|path| view.is_private(path))
+        })
+    }
+
     /// Handles a system call that may change a file (one of [`CHANGES`]), before the kernel
     /// executes it. Fails with `EACCES` if the kernel would let the change escape the sandbox.
     /// Otherwise saves the file's current state for a later rollback, and lets the call proceed.

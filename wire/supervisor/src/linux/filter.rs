@@ -15,8 +15,8 @@ use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
 use super::paths::{EXECUTIONS, LOOKUPS};
 use super::redirect::NAMING_CALLS;
-use super::sqlite;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
+use super::{sqlite, template};
 use crate::Config;
 
 const CLOCKS: [i64; 3] = [
@@ -87,6 +87,9 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
             libc::SYS_mmap,
             vec![rule(3, SeccompCmpOp::Eq, libc::MAP_SHARED)?],
         );
+    }
+    if config.may_freeze {
+        rules.extend(template::CALLS.map(|number| (number, vec![])));
     }
     if environment.is_some() {
         let always = IDENTITY.into_iter().chain(TAKES_PID);

@@ -16,9 +16,11 @@ const FIRST_PID: i64 = 5_000_000;
 /// The most random bytes that one call returns.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
 
-/// The calls whose first argument is a process ID, or the negated ID of a process group.
-pub(super) const TAKES_PID: [i64; 14] = [
+/// The calls whose first argument is the ID of a process or a thread, or the negated ID of a
+/// process group.
+pub(super) const TAKES_PID: [i64; 17] = [
     libc::SYS_kill,
+    libc::SYS_tkill,
     libc::SYS_tgkill,
     libc::SYS_rt_sigqueueinfo,
     libc::SYS_rt_tgsigqueueinfo,
@@ -31,7 +33,9 @@ pub(super) const TAKES_PID: [i64; 14] = [
     libc::SYS_sched_getaffinity,
     libc::SYS_sched_setaffinity,
     libc::SYS_sched_getparam,
+    libc::SYS_sched_setparam,
     libc::SYS_sched_getscheduler,
+    libc::SYS_sched_setscheduler,
 ];
 
 /// The offset of `si_pid` in `siginfo_t`.
@@ -51,6 +55,9 @@ impl State {
     }
 
     pub(super) fn real_pid(&self, argument: u64) -> u64 {
+        if self.is_copy_of(argument as i32) {
+            return self.processes[0].as_raw() as u64;
+        }
         let id = i64::from(argument as i32);
         let index = usize::try_from(id.abs() - self.first_pid()).ok();
         let real = index.and_then(|index| self.processes.get(index));
@@ -73,7 +80,7 @@ impl State {
         let mut changed = *call;
         let positions = match call.number {
             libc::SYS_waitid => 1..2,
-            libc::SYS_setpgid => 0..2,
+            libc::SYS_setpgid | libc::SYS_tgkill | libc::SYS_rt_tgsigqueueinfo => 0..2,
             _ => 0..1,
         };
         for at in positions {

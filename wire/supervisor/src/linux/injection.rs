@@ -9,11 +9,12 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::libc;
+use nix::sys::ptrace;
 use nix::unistd::Pid;
 
 use super::arch::Registers;
 use super::memory::Memory;
-use super::tracer::{Call, SYSCALL_STOP};
+use super::tracer::{Call, OPTIONS, SYSCALL_STOP};
 use crate::sys;
 
 /// A process with one thread, which is stopped outside of a system call. Only its tracer thread can
@@ -47,6 +48,49 @@ impl Injector {
             instruction,
             signals: Vec::new(),
         }
+    }
+
+    /// Takes over a thread that is stopped at the entry of a system call. The thread makes that call
+    /// afterward.
+    pub(super) fn before_call(tid: Pid) -> nix::Result<Injector> {
+        let mut registers = Registers::read(tid)?;
+        let call = registers.call();
+        let instruction = registers.call_address();
+        registers.skip_call(0);
+        registers.write()?;
+        run_to_exit(tid)?;
+        registers.prepare_call(&call, instruction);
+        Ok(Injector::new(registers, instruction))
+    }
+
+    /// Makes the process fork, and returns the ID of the new process. That process has no tracer,
+    /// and sleeps until another thread calls [`seize_fork`](Self::seize_fork).
+    pub(super) fn fork(&mut self) -> nix::Result<Pid> {
+        // With `CLONE_PARENT`, the fork is a child of Rowlock like any program that it starts.
+        let flags = libc::CLONE_PARENT | libc::SIGCHLD;
+        let pid = Pid::from_raw(self.call(libc::SYS_clone, &[flags as u64])? as i32);
+        sys::wait_for_stop(pid)?;
+        self.for_fork(pid).prepare(&Call::pause(pid))?;
+        ptrace::detach(pid, None).map(|()| pid)
+    }
+
+    /// Makes the calling thread the tracer of a [fork](Self::fork) of this process, and takes over
+    /// the fork. It will continue where this process would.
+    pub(super) fn seize_fork(&self, pid: Pid) -> nix::Result<Injector> {
+        ptrace::seize(pid, OPTIONS)?;
+        ptrace::interrupt(pid)?;
+        sys::wait_for_stop(pid).map(|_| self.for_fork(pid))
+    }
+
+    fn for_fork(&self, pid: Pid) -> Injector {
+        let mut registers = self.resumption;
+        registers.tid = pid;
+        Injector::new(registers, self.instruction)
+    }
+
+    /// Returns whether a signal has arrived that the program has yet to get.
+    pub(super) fn has_signals(&self) -> bool {
+        !self.signals.is_empty()
     }
 
     pub(super) fn pid(&self) -> Pid {

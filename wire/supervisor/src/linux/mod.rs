@@ -6,6 +6,7 @@
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `monotonic` keeps the monotonic clock in shared memory, and `vdso` makes a program read it there.
 //! * `injection` makes a program execute system calls for the supervisor.
+//! * `template` freezes a program that has started, and makes copies of it.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
@@ -37,6 +38,7 @@ mod redirect;
 mod runtimes;
 mod sleepers;
 mod sqlite;
+mod template;
 mod time;
 mod timerfd;
 mod tracer;
@@ -54,9 +56,11 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gettid};
 use rustix::event::{EventfdFlags, eventfd};
 
+use self::template::Role;
 use self::tracer::State;
 pub use self::view::{Layer, View, can_confine};
 use crate::{Config, Threads, Usage, sys};
@@ -102,7 +106,7 @@ impl Supervisor {
             view.enter_on_exec(&mut command)?;
         }
         sys::trace_on_exec(&mut command, filter);
-        Supervisor::start(config, move |state| {
+        Supervisor::start(State::new(config), move |state| {
             let leader = Pid::from_raw(command.spawn()?.id() as i32);
             state.add_leader(leader);
             Ok(leader)
@@ -135,17 +139,56 @@ impl Supervisor {
     /// Fails if this process may not trace it.
     pub fn attach(pid: i32, config: Config) -> io::Result<Supervisor> {
         let leader = Pid::from_raw(pid);
-        Supervisor::start(config, move |state| state.seize(leader).map(|()| leader))
+        Supervisor::start(State::new(config), move |state| {
+            state.seize(leader).map(|()| leader)
+        })
+    }
+
+    /// Returns whether the program has become a template; see [`Config::may_freeze`].
+    pub fn is_frozen(&self) -> bool {
+        matches!(lock(&self.state).role, Role::Template(..))
+    }
+
+    /// Keeps the program from becoming a template, unless it already is one. Call this before the
+    /// program gets its first input, such as the expiry of a timer, which later runs may not get.
+    pub fn cancel_freezing(&self) {
+        let role = &mut lock(&self.state).role;
+        if matches!(role, Role::Candidate(_)) {
+            *role = Role::Ordinary;
+        }
+    }
+
+    /// Starts a copy of a [frozen](Self::is_frozen) program, in a new process group. The copy has
+    /// the template's [`View`] and server, and writes to the same pipes, so only one copy may run at
+    /// a time. Dropping the template waits for the end of all its copies, so drop those first.
+    ///
+    /// # Errors
+    /// Fails if the program is not frozen or has been killed, or if the system is out of resources.
+    pub fn copy(&self) -> io::Result<Supervisor> {
+        let state = lock(&self.state).fork_template()?;
+        let pid = state.processes[0];
+        let copy = Supervisor::start(state, move |state| {
+            Ok(state.begin_copy(pid).and(Ok(pid))?)
+        });
+        copy.inspect_err(|_| {
+            let _ = kill(pid, Signal::SIGKILL);
+        })
+    }
+
+    /// Returns whether this template or [copy](Self::copy) must not be used any more, because it
+    /// could notice something that another copy has done, such as a change to a file.
+    pub fn is_stale(&self) -> bool {
+        lock(&self.state).is_stale()
     }
 
     /// Starts the tracer thread. It calls `begin`, which starts the program or attaches to it, and
     /// then handles the program's ptrace stops. Both must happen on one thread, because ptrace
     /// accepts requests only from the thread that is the tracer.
     fn start(
-        config: Config,
+        state: State,
         begin: impl FnOnce(&mut State) -> io::Result<Pid> + Send + 'static,
     ) -> io::Result<Supervisor> {
-        let state = Arc::new(Mutex::new(State::new(config)));
+        let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
         let bell = Arc::new(eventfd(0, flags)?);

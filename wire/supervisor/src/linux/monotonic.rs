@@ -98,6 +98,13 @@ impl Default for MonotonicClock {
     }
 }
 
+/// A clone shows the same time, but no process has mapped it.
+impl Clone for MonotonicClock {
+    fn clone(&self) -> MonotonicClock {
+        MonotonicClock::Private(self.words().each_ref().map(|word| word.load(SeqCst).into()))
+    }
+}
+
 impl MonotonicClock {
     fn words(&self) -> &[AtomicU64; WORDS] {
         match self {

@@ -116,7 +116,7 @@ pub(super) enum Timer {
     Descriptor(Pid, i32),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Clock {
     pub(super) monotonic: MonotonicClock,
     /// The virtual time of day since the Unix epoch, or `None` if none has been set.
@@ -171,6 +171,17 @@ impl Clock {
         } else {
             BOOT + self.elapsed()
         })
+    }
+
+    /// Returns the clocks for `fork`, which takes the place of the program's only thread `original`.
+    pub(super) fn for_fork(&self, original: Pid, fork: Pid) -> Clock {
+        let ticks = self.wall_ticks.get(&original);
+        let alarm = self.armed.get(&Timer::Alarm(original));
+        Clock {
+            wall_ticks: BTreeMap::from_iter(ticks.map(|ticks| (fork, *ticks))),
+            armed: BTreeMap::from_iter(alarm.map(|alarm| (Timer::Alarm(fork), *alarm))),
+            ..self.clone()
+        }
     }
 
     /// Disarms the timers of a process that has ended.

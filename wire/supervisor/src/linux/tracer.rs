@@ -29,12 +29,13 @@ use super::lock;
 use super::memory::Memory;
 use super::redirect::{self, Listing, Redirection};
 use super::sqlite::separate_connection;
+use super::template::{self, Forker, Role};
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
 use super::timerfd::TimerPipe;
 use super::turns::{Scheduling, Turn};
 use crate::{Attempt, Config, Cost, Target, Usage, sys};
 
-const OPTIONS: Options = Options::PTRACE_O_EXITKILL
+pub(super) const OPTIONS: Options = Options::PTRACE_O_EXITKILL
     .union(Options::PTRACE_O_TRACESECCOMP)
     .union(Options::PTRACE_O_TRACESYSGOOD)
     .union(Options::PTRACE_O_TRACEEXEC)
@@ -81,6 +82,8 @@ pub(super) enum Answer {
     Return(i64),
     /// The kernel executes this call instead. The program gets its registers back afterward.
     Change(Call, OnExit),
+    /// The program becomes a [template] if it can be copied. Otherwise the call proceeds.
+    Freeze,
 }
 
 /// The action to take when a system call returns.
@@ -105,6 +108,8 @@ pub(super) enum OnExit {
     EndScratch,
     /// The call was a `bind`.
     EndBind,
+    /// The call was a `socketpair` of a program that may become a [template].
+    EndSocketPair,
     /// The call was a `bind` whose port the supervisor has replaced. The value is the port that the
     /// program asked for.
     EndMovedBind(u16),
@@ -138,6 +143,8 @@ pub(super) struct Thread {
     /// replacement paths for this thread's redirected calls. The thread's stack may be too small
     /// for them, as in Go.
     pub(super) scratch: Option<u64>,
+    /// The address of the clock page, if this thread has loaded the program of its process.
+    pub(super) clock_page: Option<u64>,
     pub(super) scheduling: Scheduling,
 }
 
@@ -171,6 +178,9 @@ pub(super) struct State {
     leaving: BTreeSet<Pid>,
     pub(super) exit_status: Option<ExitStatus>,
     pub(super) turn: Turn,
+    pub(super) role: Role,
+    /// The next work of the tracer thread, if the program has just become a template.
+    pub(super) forker: Option<Forker>,
     /// New threads whose first ptrace stop arrived before the event that reports their creation.
     /// They stay stopped until that event arrives.
     unannounced: BTreeSet<Pid>,
@@ -207,9 +217,13 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
             Err(_) => return,
         };
         state.pass_turn();
+        let forker = state.forker.take();
         drop(state);
-        if has_paused {
+        if has_paused || forker.is_some() {
             let _ = rustix::io::write(bell, &1_u64.to_ne_bytes());
+        }
+        if let Some(forker) = forker {
+            forker.serve();
         }
     }
 }
@@ -220,6 +234,11 @@ impl State {
         if let Some(micros) = config.environment.and_then(|e| e.wall_micros) {
             clock.set_wall(micros);
         }
+        let role = if config.may_freeze {
+            Role::Candidate(Default::default())
+        } else {
+            Role::Ordinary
+        };
         State {
             config,
             clock,
@@ -236,10 +255,36 @@ impl State {
             leaving: BTreeSet::new(),
             exit_status: None,
             turn: Turn::default(),
+            role,
+            forker: None,
             unannounced: BTreeSet::new(),
             threads_created: 0,
             has_options: false,
             is_killed: false,
+        }
+    }
+
+    /// Returns the state of `fork`, a fork of the program's only thread that continues as a program
+    /// of its own. It has the same virtual process ID, clocks and random numbers.
+    pub(super) fn for_fork(&self, fork: Pid) -> State {
+        let original = &self.threads[&self.processes[0]];
+        let thread = Thread {
+            process: fork,
+            random: original.random.clone(),
+            timer_pipe: None,
+            ..*original
+        };
+        State {
+            clock: self.clock.for_fork(original.process, fork),
+            threads: BTreeMap::from([(fork, thread)]),
+            processes: [&[fork], &self.processes[1..]].concat(),
+            usage: self.usage.clone(),
+            files: self.files.clone(),
+            stops_at_executions: self.stops_at_executions,
+            turn: self.turn.clone(),
+            threads_created: self.threads_created,
+            has_options: true,
+            ..State::new(self.config.clone())
         }
     }
 
@@ -273,6 +318,7 @@ impl State {
             clock_streak: 0,
             timer_pipe: None,
             scratch: None,
+            clock_page: None,
             scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
@@ -321,6 +367,8 @@ impl State {
     /// Kills all tracees, and those that appear later.
     pub(super) fn kill(&mut self) {
         self.is_killed = true;
+        // This closes the channel on which the tracer of a template waits for requests.
+        self.role = Role::Ordinary;
         let processes = self.threads.values().map(|thread| thread.process);
         for pid in processes.chain(self.unannounced.iter().copied()) {
             let _ = kill(pid, Signal::SIGKILL);
@@ -373,7 +421,9 @@ impl State {
                 Ok(())
             }
         };
-        self.resume(tid, signal);
+        if self.forker.is_none() {
+            self.resume(tid, signal);
+        }
     }
 
     /// Handles the stop in an `execve` that has succeeded. Calls can be injected only after its exit.
@@ -389,6 +439,7 @@ impl State {
             .retain(|other, thread| *other == tid || thread.process != tid);
         self.thread(tid).pending = None;
         self.thread(tid).scratch = None;
+        self.thread(tid).clock_page = None;
         self.thread(tid).scheduling = Scheduling::Free;
         if self.config.environment.is_some() || self.config.has_virtual_timers {
             self.patch_auxiliary_vector(tid)?;
@@ -435,6 +486,7 @@ impl State {
         }
         match answer.unwrap_or_else(|errno| Answer::Return(-(errno as i64))) {
             Answer::Proceed => return Ok(()),
+            Answer::Freeze => return self.freeze(tid),
             Answer::Return(result) => registers.skip_call(result),
             Answer::Change(changed, on_exit) => {
                 registers.replace_call(&changed);
@@ -449,6 +501,7 @@ impl State {
         let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
+        self.watch_for_copies(call);
         let redirected = match self.redirect(call)? {
             Redirection::Call(redirected) => redirected,
             Redirection::Answered(answer) => return Ok(answer),
@@ -471,6 +524,7 @@ impl State {
             libc::SYS_flock | libc::SYS_fcntl => Ok(self.note_lock()),
             number if files::is_change(number) => self.begin_change(call),
             number if redirect::is_lookup(number) => Ok(Answer::Proceed),
+            number if template::CALLS.contains(&number) => Ok(self.answer_for_copies(call)),
             number if IPC.contains(&number) => self.check_ipc(),
             libc::SYS_connect | libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg => {
                 self.check_destination(call)
@@ -527,6 +581,7 @@ impl State {
             OnExit::TranslatePid => self.translate_result(&call, result),
             OnExit::EndChange(executed) => self.end_change(&executed, result),
             OnExit::EndBind => self.end_bind(&call, result),
+            OnExit::EndSocketPair => self.end_socket_pair(&call, result),
             OnExit::EndMovedBind(port) => self.end_moved_bind(&call, port, result),
             OnExit::TranslateChild => self.virtual_pid(result),
         };

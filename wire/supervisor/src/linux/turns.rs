@@ -43,7 +43,7 @@ pub(super) enum Scheduling {
 }
 
 /// Records which thread may run, among the threads that the supervisor runs one at a time.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Turn {
     /// The number, in order of creation, of the thread that was last selected to run, or 0 if none
     /// was.

@@ -97,6 +97,7 @@ impl State {
         self.clock
             .monotonic
             .map_into(process, page, self.config.view.as_deref())?;
+        self.thread(process.pid()).clock_page = Some(page);
         Ok(address)
     }
 }

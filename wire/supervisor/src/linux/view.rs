@@ -393,6 +393,14 @@ impl View {
             && !self.is_in_store(path)
     }
 
+    /// Returns whether a change to a file would last for as long as this view, and show only in it.
+    /// `path` must be [resolved](Self::resolve).
+    pub(super) fn is_private(&self, path: &Path) -> bool {
+        let mut devices = DEVICES.iter().chain(&["/dev/stdout", "/dev/stderr"]);
+        let is_device = devices.any(|device| path.starts_with(device));
+        path.starts_with(&self.temporary_directory) || !(is_device || self.owns(path))
+    }
+
     /// Returns the metadata of a file in the view, if it exists.
     pub(super) fn metadata(&self, path: &Path, follows_link: bool) -> Option<Metadata> {
         self.root.metadata(path, follows_link)
