@@ -5,6 +5,9 @@ use std::ops::Range;
 /// The size of `Elf64_Ehdr`, and also that of `Elf64_Shdr`.
 pub(super) const HEADER_BYTES: usize = 64;
 
+/// The size of `Elf64_Phdr`.
+pub(super) const SEGMENT_BYTES: usize = 56;
+
 /// The start of a 64-bit ELF file in little-endian order.
 pub(super) const MAGIC: [u8; 6] = *b"\x7fELF\x02\x01";
 
@@ -45,4 +48,11 @@ pub(super) fn sections(table: &[u8]) -> Vec<Section> {
         link: number(&header[40..44]) as usize,
     };
     table.chunks_exact(HEADER_BYTES).map(decode).collect()
+}
+
+/// Returns the offsets of the table of segments in the file that starts with `header`.
+pub(super) fn segment_table(header: &[u8]) -> Range<usize> {
+    let start = number(&header[32..40]) as usize;
+    let count = number(&header[56..58]) as usize;
+    start..start.saturating_add(count * SEGMENT_BYTES)
 }

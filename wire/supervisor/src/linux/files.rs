@@ -21,7 +21,7 @@ use super::layout::{is_foreign, is_writable};
 use super::listeners::{numbered_entries, read};
 use super::tracer::{Answer, Call, OnExit, State};
 use super::view::{DEVICES, View, descriptor_path};
-use super::{overlay, paths};
+use super::{monotonic, overlay, paths};
 use crate::Target;
 
 /// The flags with which `open` may change a file.
@@ -380,6 +380,10 @@ impl State {
         let Some(change) = Change::read(call, &view) else {
             return Ok(Answer::Proceed);
         };
+        // This process has mapped the page, and would be killed if the file were truncated.
+        if monotonic::is_page(&change.path, &view) {
+            return Err(Errno::EACCES);
+        }
         if change.is_own(&view) {
             change.save_originals(&view);
             return Ok(if self.is_beside_sqlite_file(&change.path) {

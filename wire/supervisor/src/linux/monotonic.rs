@@ -60,12 +60,22 @@ enum PageFile {
     Unnamed(File),
 }
 
+/// The start of the name of a clock page's file.
+const NAME_PREFIX: &str = "clock-";
+
+/// Returns whether a resolved path names the clock page of any program.
+pub(super) fn is_page(path: &Path, view: &View) -> bool {
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    path.parent() == view.own_directory() && name.starts_with(NAME_PREFIX.as_bytes())
+}
+
 impl Page {
     /// Creates a page with the values of `initial`, in `directory` if that is given.
     fn create(directory: Option<&Path>, initial: &[AtomicU64; WORDS]) -> io::Result<Page> {
         let (mut file, name) = match directory {
             Some(directory) => {
-                let (file, name) = NamedTempFile::with_prefix_in("clock-", directory)?.into_parts();
+                let (file, name) =
+                    NamedTempFile::with_prefix_in(NAME_PREFIX, directory)?.into_parts();
                 (file, Some(name))
             }
             None => (memfd_create(c"clock", MFdFlags::MFD_CLOEXEC)?.into(), None),

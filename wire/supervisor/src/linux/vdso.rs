@@ -63,6 +63,12 @@ fn with_own_symbols(image: &[u8]) -> Option<Vec<u8>> {
             symbol[..4].fill(0);
         }
     }
+    // Some readers, such as the crate rustix, require a symbol to be within the loaded segment. The
+    // two fields are its sizes in the file and in memory.
+    let segments = copy.get_mut(elf::segment_table(image))?;
+    let mut segments = segments.chunks_exact_mut(elf::SEGMENT_BYTES);
+    let loaded = segments.find(|segment| elf::number(&segment[..4]) == libc::PT_LOAD.into())?;
+    loaded[32..48].copy_from_slice(&PAGE_OFFSET.to_le_bytes().repeat(2));
     Some(copy)
 }
 
@@ -99,5 +105,32 @@ impl State {
             .map_into(process, page, self.config.view.as_deref())?;
         self.thread(process.pid()).clock_page = Some(page);
         Ok(address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_only_named_function_is_the_routine_within_the_loaded_segment() {
+        let mappings = std::fs::read_to_string("/proc/self/maps").unwrap();
+        let line = mappings
+            .lines()
+            .find(|line| line.ends_with("[vdso]"))
+            .unwrap();
+        let address = u64::from_str_radix(line.split('-').next().unwrap(), 16).unwrap();
+        let image = with_own_symbols(&read_image(Memory(Pid::this()), address).unwrap()).unwrap();
+
+        let segment = &image[elf::segment_table(&image)];
+        let start = elf::number(&segment[16..24]);
+        assert!(ROUTINE_OFFSET + CLOCK_ROUTINE.len() as u64 <= elf::number(&segment[40..48]));
+        let sections = elf::sections(&image[elf::section_table(&image)]);
+        let table = sections.iter().find(|s| s.kind == SHT_DYNSYM).unwrap();
+        let symbols = image[table.offset as usize..][..table.size as usize].chunks(SYMBOL_BYTES);
+        let functions = symbols.filter(|s| s[4] & 0xf == STT_FUNC && s[..4] != [0; 4]);
+        let mut addresses = Vec::from_iter(functions.map(|symbol| elf::number(&symbol[8..16])));
+        addresses.dedup();
+        assert_eq!(addresses, [start + ROUTINE_OFFSET]);
     }
 }
