@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import checks
 from enumeration import BoundedRuns, Outcomes, UnboundedRuns, lacks_result
-from generator import FAMILIES, Pair, candidates, family_of
+from generator import FAMILIES, Pair, candidates, family_of, start_of
 from instances import Instance
 from servers import SERVERS, Server
 from states import Database, Skipped, TooLarge
@@ -100,7 +100,7 @@ class Comparison:
         return None
 
     def _check(self, check: Callable[..., checks.Answer], pair: Pair, *arguments) -> checks.Answer:
-        # The checked programs are forks of the process that calls Rowlock. That process must not
+        # Most checked programs are forks of the process that calls Rowlock. That process must not
         # have the threads and connections of the enumeration, and forks faster with one driver.
         if pair.driver not in self._checkers:
             checker = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
@@ -182,15 +182,24 @@ def _parse_arguments() -> argparse.Namespace:
         choices=sorted(SERVERS),
         help="use only the seeds for this database; can be repeated",
     )
+    parser.add_argument(
+        "--start",
+        choices=["command", "fork"],
+        help="use only the seeds whose programs are started as commands, or as forks of a function",
+    )
     arguments = parser.parse_args()
     if arguments.pairs < 1:
         parser.error("--pairs must be at least 1")
-    if not any(_is_selected(arguments, seed) for seed in range(len(FAMILIES))):
+    if not any(_has_selected_family(arguments, seed) for seed in range(len(FAMILIES))):
         parser.error("none of the selected families runs on a selected database")
     return arguments
 
 
 def _is_selected(arguments: argparse.Namespace, seed: int) -> bool:
+    return _has_selected_family(arguments, seed) and arguments.start in (None, start_of(seed))
+
+
+def _has_selected_family(arguments: argparse.Namespace, seed: int) -> bool:
     family, database = family_of(seed)
     return family in (arguments.family or [family]) and database in (
         arguments.database or [database]
@@ -214,7 +223,7 @@ def main() -> int:
                 break
             if not _is_selected(arguments, seed):
                 continue
-            title = "seed {}, {} on {}".format(seed, *family_of(seed))
+            title = "seed {}, {} on {}, as {}s".format(seed, *family_of(seed), start_of(seed))
             own_start = time.process_time()
             rowlock_start = comparison.rowlock_seconds
             try:

@@ -1,15 +1,13 @@
 """Lets Rowlock check a pair of programs. No other module imports the package `rowlock`."""
 
-import functools
-import importlib
 import resource
+import sys
 from typing import NamedTuple
 
 import rowlock
 
-import drivers
-from client import load
-from generator import FAULTS, INITIAL_ROWS, Pair, schema
+import program
+from generator import FAULTS, INITIAL_ROWS, Pair, schema, start_of
 
 UNEXPECTED = "an outcome that the real database cannot have"
 
@@ -80,10 +78,14 @@ def _explorer(pair: Pair, url: str | None) -> rowlock.Explorer:
     explorer.allow_no_contention().max_time(_SECONDS_MAX)
     # A real server must not stand in for a simulator that lacks a statement.
     explorer.options("--threads=1", "--fixes=never", "--real-server=never")
-    driver = importlib.import_module(pair.driver)
+    style = "asyncio" if pair.has_event_loop else "blocking"
     for name, source in zip("ab", pair.sources, strict=False):
-        program = functools.partial(drivers.run, load(source), driver, pair)
-        explorer.process(program, name=name, count=2 // len(pair.sources))
+        arguments = [source, pair.driver, style, str(pair.connections)]
+        if start_of(pair.seed) == "command":
+            process = [sys.executable, program.__file__, *arguments]
+        else:
+            process = program.prepare(*arguments)
+        explorer.process(process, name=name, count=2 // len(pair.sources))
     if pair.database == "sqlite":
         explorer.on("sqlite:wal" if pair.is_wal else "sqlite")
     else:
