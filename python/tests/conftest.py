@@ -39,8 +39,8 @@ def pytest_collection_finish():
         if name.startswith("PYTEST_"):
             del os.environ[name]
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    # Otherwise Rowlock gives the programs of each check an empty directory for bytecode, and they
-    # compile all their packages again. With it, they use the bytecode that pip has written.
+    # Otherwise a Python program that a shell starts compiles all its packages again in each check.
+    # With this variable, it uses the bytecode that pip has written.
     os.environ["PYTHONDONTWRITEBYTECODE"] = "1"
     # Node.js starts much faster without further certificates.
     os.environ.pop("NODE_EXTRA_CA_CERTS", None)

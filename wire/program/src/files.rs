@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rowlock_supervisor::{Layer, View, ViewConfig};
 use tempfile::TempDir;
 
-use crate::{Program, ProgramError, Scanning, watchdog};
+use crate::{Program, ProgramError, Scanning, bytecode, watchdog};
 
 /// The variable with which the user lets repeated programs change real files.
 const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
@@ -234,7 +234,7 @@ impl PrivateView {
         let directory = TempDir::with_prefix_in("", own.path())?;
         let temporary = directory.path().join("tmp");
         fs::create_dir(&temporary)?;
-        let bytecode = bytecode_directory();
+        let bytecode = bytecode::directory();
         let mut own_directories = vec![own.path().to_owned()];
         own_directories.extend(bytecode.clone());
         let scanning = Scanning::current();
@@ -275,22 +275,4 @@ impl PrivateView {
     pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
     }
-}
-
-/// Returns a real directory for Python's bytecode cache, which lasts until this process ends.
-/// Returns `None` if `PYTHONDONTWRITEBYTECODE` is set, or if the directory cannot be created.
-///
-/// Bytecode that is written to a private view would be discarded after every run, and a framework
-/// takes several times as long to start without it.
-fn bytecode_directory() -> Option<PathBuf> {
-    static DIRECTORY: LazyLock<Option<TempDir>> = LazyLock::new(|| {
-        let variable = std::env::var_os("PYTHONDONTWRITEBYTECODE");
-        let is_kept = variable.is_none_or(|value| value.is_empty());
-        is_kept
-            .then(|| watchdog::temporary_directory().ok())
-            .flatten()
-    });
-    DIRECTORY
-        .as_ref()
-        .map(|directory| directory.path().to_owned())
 }

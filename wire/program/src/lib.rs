@@ -22,6 +22,7 @@
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 
+mod bytecode;
 mod content;
 mod database_use;
 mod debugged;

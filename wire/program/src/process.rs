@@ -135,7 +135,7 @@ impl Process {
             command = Command::new("/bin/sh");
             command
                 .args(["-c", r#"exec "$@""#, "rowlock"])
-                .arg(executable);
+                .arg(&executable);
         }
         // `Path::parent` returns the empty path for a file in the current directory.
         if let Some(directory) = directory.filter(|d| !d.as_os_str().is_empty()) {
@@ -164,6 +164,7 @@ impl Process {
         let events = Events::create(view.as_deref().map(PrivateView::directory))?;
         if let Some(private) = &view {
             private.view.disable_inherited_descriptors(&mut command)?;
+            crate::bytecode::use_installed(&mut command, &executable);
         }
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
