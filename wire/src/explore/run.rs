@@ -540,7 +540,7 @@ impl Run {
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),
             has_read_clock: std::mem::take(&mut self.has_read_clock),
-            has_read_monotonic_clock: self.take_monotonic_reading(),
+            has_read_monotonic_clock: self.program.take_monotonic_clock_read(),
             next_timer: self.next_timer().filter(|_| self.exit.is_none()),
             slept,
             ..Behavior::empty(self.greeting.dialect)

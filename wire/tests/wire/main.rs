@@ -5,6 +5,7 @@
 
 mod copy;
 mod driver;
+mod elapsed_time;
 mod flow;
 mod mysql;
 mod requests;

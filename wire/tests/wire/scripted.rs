@@ -41,7 +41,10 @@ struct Timer {
 #[derive(Default)]
 pub(crate) struct EventLoop {
     elapsed: Duration,
+    has_read_clock: bool,
     timers: Vec<Timer>,
+    /// The bytes of the latest message from the server.
+    reply: Vec<u8>,
     /// The event that the next message from the server causes.
     awaited: Option<Event>,
     activities: Vec<Activity>,
@@ -60,6 +63,15 @@ impl EventLoop {
     pub(crate) fn send(&mut self, name: &'static str, sql: &str) {
         self.awaited = Some(Event::Reply(name));
         self.activities.push(Activity::Data(CONNECTION, query(sql)));
+    }
+
+    pub(crate) fn reply_contains(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&self.reply).contains(text)
+    }
+
+    pub(crate) fn read_monotonic_clock(&mut self) -> Duration {
+        self.has_read_clock = true;
+        self.elapsed
     }
 
     pub(crate) fn set_timeout(&mut self, name: &'static str, delay: Duration) {
@@ -158,7 +170,8 @@ impl Driven for Scripted {
     fn give(&mut self, input: Input<'_>) {
         let event_loop = &mut self.event_loop;
         match input {
-            Input::Send(..) => {
+            Input::Send(_, bytes) => {
+                event_loop.reply = bytes.to_vec();
                 if let Some(event) = event_loop.awaited.take() {
                     self.handle(event);
                 }
@@ -204,6 +217,10 @@ impl Driven for Scripted {
 
     fn set_elapsed(&mut self, elapsed: Duration) {
         self.event_loop.elapsed = self.event_loop.elapsed.max(elapsed);
+    }
+
+    fn take_monotonic_clock_read(&mut self) -> bool {
+        std::mem::take(&mut self.event_loop.has_read_clock)
     }
 
     fn server_state(&self) -> Option<ServerState> {

@@ -19,6 +19,11 @@ const fn seconds(count: u64) -> Duration {
 
 /// Searches the runs of some programs, and requires that none leaves the value 1 in the table `log`.
 fn search(programs: &[Program], bounds: Bounds) -> Exploration {
+    search_after("CREATE TABLE log (n int)", programs, bounds)
+}
+
+/// Like [`search`], but with another `setup`, which must create the table `log`.
+pub(crate) fn search_after(setup: &str, programs: &[Program], bounds: Bounds) -> Exploration {
     let mut db = engine();
     let server = db.protocol().unwrap();
     server.start_clock(StartTime::now().micros());
@@ -38,7 +43,7 @@ fn search(programs: &[Program], bounds: Bounds) -> Exploration {
     });
     let specs = Vec::from_iter(specs);
     let explorer = Explorer::from_boxed(db)
-        .setup("CREATE TABLE log (n int)")
+        .setup(setup)
         .bounds(bounds)
         .allow_no_contention()
         .at_end("no bad row", "SELECT n FROM log WHERE n = 1");
@@ -54,7 +59,7 @@ fn verdict_of(start: fn() -> Box<dyn Driven>) -> Verdict {
 }
 
 #[track_caller]
-fn assert_violated(verdict: &Verdict) {
+pub(crate) fn assert_violated(verdict: &Verdict) {
     assert!(matches!(verdict, Verdict::Violated(_)), "{verdict:?}");
 }
 

@@ -93,6 +93,9 @@ pub trait Driven: Debug + Send {
     /// Moves the program's virtual monotonic clock forward to `elapsed`, without expiring a timer.
     fn set_elapsed(&mut self, elapsed: Duration);
 
+    /// Returns whether the program has read its virtual monotonic clock since the last call.
+    fn take_monotonic_clock_read(&mut self) -> bool;
+
     /// Returns the progress of an HTTP server through its requests, or `None` for any other program.
     fn server_state(&self) -> Option<ServerState>;
 

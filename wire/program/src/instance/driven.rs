@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Instance;
 use crate::driver::{Clock, Driven, Input, Reaction};
-use crate::{ProgramError, ServerState};
+use crate::{ProgramError, ServerState, Supervisor};
 
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
@@ -132,6 +132,11 @@ impl Driven for Instance {
         if let Some(supervisor) = self.supervisor() {
             supervisor.set_elapsed(elapsed);
         }
+    }
+
+    fn take_monotonic_clock_read(&mut self) -> bool {
+        self.supervisor()
+            .is_some_and(Supervisor::take_monotonic_clock_read)
     }
 
     fn server_state(&self) -> Option<ServerState> {

@@ -85,12 +85,6 @@ impl Run {
         Some(clock.next_timer?.saturating_sub(clock.elapsed))
     }
 
-    /// Returns whether the program has read its monotonic clock since the last call.
-    pub(super) fn take_monotonic_reading(&self) -> bool {
-        self.supervisor()
-            .is_some_and(Supervisor::take_monotonic_clock_read)
-    }
-
     pub(super) fn set_wall_clock(&mut self, time: i64) {
         let Some(clock) = &mut self.clock else {
             return;

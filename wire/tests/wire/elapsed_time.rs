@@ -1,0 +1,125 @@
+//! Searches of scripted programs that have no timer, and read only the monotonic clock.
+//!
+//! Each program reads that clock in every step, as Python 3.11 does, and ignores most of the readings. A
+//! recording must not conclude from some pauses without an effect that the others have none either.
+//! "Pauses of programs" in `docs/internals/soundness.md` explains why.
+
+use std::ops::Range;
+
+use rowlock_model::verdict::{Bounds, Verdict};
+use rowlock_program::driver::Driven;
+use rowlock_program::{Exit, Program};
+
+use crate::scripted::{Event, Scripted};
+use crate::timers::{assert_violated, search_after};
+
+/// The lease makes the search try a pause of a minute, whatever it knows about the programs.
+const SETUP: &str = "CREATE TABLE log (n int); CREATE TABLE lease (until timestamptz)";
+
+/// The statements that a worker sends before it writes its result.
+const STATEMENTS: [&str; 6] = [
+    "INSERT INTO lease VALUES (now() + interval '60 seconds')",
+    "SELECT 'expired' FROM lease WHERE until < now()",
+    "SELECT 'contended' FROM log WHERE n = 2",
+    "INSERT INTO log VALUES (3)",
+    "INSERT INTO log VALUES (4)",
+    "INSERT INTO log VALUES (5)",
+];
+
+/// The lengths in seconds that include the pause until the end of the lease, but not the longest pause.
+const ABOUT_A_MINUTE: Range<u64> = 50..70;
+
+/// What a worker has seen of its `STATEMENTS`.
+#[derive(Default)]
+struct Seen {
+    /// The reading of the monotonic clock at each reply, in seconds.
+    seconds: Vec<u64>,
+    has_expired: bool,
+    is_contended: bool,
+}
+
+impl Seen {
+    /// Returns the seconds between the replies to the statements with these indexes.
+    fn between(&self, first: usize, last: usize) -> u64 {
+        self.seconds[last] - self.seconds[first]
+    }
+}
+
+/// Returns a program that sends `STATEMENTS`, and then writes the bad row if `is_bad` says so.
+fn worker(is_bad: fn(&Seen) -> bool) -> Box<dyn Driven> {
+    let mut seen = Seen::default();
+    Scripted::start(move |program, event| {
+        let now = program.read_monotonic_clock();
+        match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("work", STATEMENTS[0]),
+            Event::Reply("work") => {
+                seen.seconds.push(now.as_secs());
+                seen.has_expired |= program.reply_contains("expired");
+                seen.is_contended |= program.reply_contains("contended");
+                if let Some(sql) = STATEMENTS.get(seen.seconds.len()) {
+                    program.send("work", sql);
+                } else {
+                    let value = u8::from(is_bad(&seen));
+                    program.send("result", &format!("INSERT INTO log VALUES ({value})"));
+                }
+            }
+            Event::Reply(_) => program.exit(Exit::Success),
+            Event::Timer(_) | Event::Request => {}
+        }
+    })
+}
+
+fn competitor() -> Box<dyn Driven> {
+    Scripted::start(|program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => program.send("write", "INSERT INTO log VALUES (2)"),
+        Event::Reply(_) => program.exit(Exit::Success),
+        Event::Timer(_) | Event::Request => {}
+    })
+}
+
+fn verdict_of(starts: &[fn() -> Box<dyn Driven>]) -> Verdict {
+    let programs = Vec::from_iter(starts.iter().copied().map(Program::in_memory));
+    search_after(SETUP, &programs, Bounds::default()).verdict
+}
+
+#[test]
+fn a_deadline_is_checked_only_on_a_path_that_needs_a_competitor() {
+    let start = || worker(|seen| seen.is_contended && seen.between(2, 5) > 30);
+    assert_eq!(verdict_of(&[start]), Verdict::Holds);
+    assert_violated(&verdict_of(&[start, competitor]));
+    assert_violated(&verdict_of(&[competitor, start]));
+}
+
+#[test]
+fn a_program_reacts_to_a_pause_of_a_minute_but_not_to_one_of_an_hour() {
+    let start = || worker(|seen| ABOUT_A_MINUTE.contains(&seen.between(4, 5)));
+    assert_violated(&verdict_of(&[start]));
+}
+
+#[test]
+fn a_program_reacts_several_steps_after_a_pause() {
+    let start = || worker(|seen| seen.between(1, 2) > 30);
+    assert_violated(&verdict_of(&[start]));
+}
+
+/// A run with a pause of a minute before every reply would not show this reaction.
+#[test]
+fn a_program_reacts_if_several_steps_together_take_a_minute() {
+    let start = || worker(|seen| ABOUT_A_MINUTE.contains(&seen.between(1, 5)));
+    assert_violated(&verdict_of(&[start]));
+}
+
+/// No run with equal pauses before all replies would show this reaction.
+#[test]
+fn a_program_reacts_if_one_step_is_much_slower_than_the_one_before() {
+    let start = || worker(|seen| seen.between(3, 4) > seen.between(2, 3) + 30);
+    assert_violated(&verdict_of(&[start]));
+}
+
+#[test]
+fn a_program_that_notices_the_end_of_its_lease_gets_no_false_alarm() {
+    let start = || worker(|seen| seen.has_expired && seen.between(0, 1) < 30);
+    assert_eq!(verdict_of(&[start]), Verdict::Holds);
+}
