@@ -30,8 +30,9 @@ SKIPPED_SHARE_MAX = 0.02
 """The check fails if it skips more than this share of the pairs, and more than one pair."""
 
 # One pair in this many gets a second search; see `Comparison.compare`. The number has no common
-# factor with that of the families, so each family has its turn.
-_SECOND_SEARCH_STRIDE = 8
+# factor with that of the families or with the period of `start_of`, so each family has its turn,
+# both as commands and as forks.
+_SECOND_SEARCH_STRIDE = 7
 
 # The number of sequences of replies and timers with which the programs of a pair may reach their
 # ends. Rowlock starts a program twice for each, and that takes most of the time of a comparison.

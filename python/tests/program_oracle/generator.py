@@ -85,10 +85,8 @@ def family_of(seed: int) -> tuple[str, str]:
 
 def start_of(seed: int) -> str:
     """Returns how Rowlock starts the programs of this seed: as a `command`, or as a `fork`."""
-    # The pattern repeats after 32 seeds, which has no common factor with the number of families.
-    # So commands get a quarter of each family, and also a quarter of the multiples of 8, which are
-    # the seeds with a second search.
-    return "command" if (seed + seed // 8) % 4 == 0 else "fork"
+    # The number of families is odd, so each family has a command at every fourth turn.
+    return "command" if seed % 4 == 1 else "fork"
 
 
 def candidates(seed: int) -> Iterator[Pair]:
