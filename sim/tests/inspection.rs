@@ -4,6 +4,7 @@
 use rowlock_engine::database::{Abstraction, BoxedEngine, MemoMode, Progress, Request};
 use rowlock_engine::pooler::Pooler;
 use rowlock_engine::setup;
+use rowlock_engine::trace::TraceLevel;
 use rowlock_explorer::memo::Memoized;
 use rowlock_model::inspection::{ServerState, VersionStatus};
 use rowlock_model::schedule::SessionId;
@@ -277,6 +278,18 @@ fn the_pooler_attributes_locks_to_its_clients() {
     server.run('b', "DELETE FROM job WHERE id = 1");
     server.run('a', "SELECT 1");
     assert_eq!(server.waits(), ["a>b", "a>d", "b>d"]);
+}
+
+#[test]
+fn the_pooler_reports_whether_a_statement_has_used_shared_state() {
+    let mut server = Fixture::new(Box::new(Pooler::new(Postgres::default(), 2)), JOBS);
+    for (sql, is_shared) in [("SELECT n FROM job", true), ("SELECT 1", false)] {
+        server.db.tracer().unwrap().begin(TraceLevel::Transactions);
+        server.run('a', sql);
+        let tracer = server.db.tracer().unwrap();
+        tracer.end();
+        assert_eq!(tracer.has_shared_access(), is_shared, "{sql}");
+    }
 }
 
 #[test]

@@ -252,11 +252,12 @@ impl Tracer {
         self.writes
     }
 
-    /// Replaces the [`write_count`](Self::write_count). A tracer that stands for the tracer of
-    /// another server, as a pooler's does, must copy that server's count. It cannot count the
-    /// commits itself, because it gets no events while tracing is off.
-    pub(crate) fn set_write_count(&mut self, count: u64) {
-        self.writes = count;
+    /// Copies the [`write_count`](Self::write_count) of `server`, and adds the [shared
+    /// access](Self::has_shared_access) of its last trace to the current trace. A tracer that stands
+    /// for that of a server, as a pooler's does, cannot derive either of them from the events.
+    pub(crate) fn copy_summary(&mut self, server: &Tracer) {
+        self.writes = server.writes;
+        self.has_shared_access |= server.has_shared_access;
     }
 
     /// Records that a session requested, released or examined a lock, or used a sequence or a

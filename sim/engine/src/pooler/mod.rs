@@ -199,7 +199,7 @@ impl<D: Poolable> Pooler<D> {
     }
 
     /// Runs `work` on the server, attributes the resulting trace events to the clients, and passes
-    /// on the server's count of committed writes.
+    /// on the server's count of committed writes and its record of shared accesses.
     fn with_tracing<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
         if let Some(tracer) = self.db.tracer() {
             tracer.begin(self.trace.level());
@@ -211,7 +211,7 @@ impl<D: Poolable> Pooler<D> {
                 .push(self.client_session(inner).unwrap_or(inner), trace);
         }
         if let Some(tracer) = self.db.tracer() {
-            self.trace.set_write_count(tracer.write_count());
+            self.trace.copy_summary(tracer);
         }
         result
     }
