@@ -199,6 +199,9 @@ pub struct QueryCoverage {
     pub tables: BTreeSet<String>,
     /// Whether a process may have tried to write one of those tables.
     pub may_be_written: bool,
+    /// Whether such an attempt was found. If only `may_be_written` is true, the query or a process has
+    /// SQL whose tables are unknown, such as dynamic SQL.
+    pub has_known_write: bool,
     /// Whether processes that do nothing would not satisfy the property. That is so for a
     /// `sometimes` query that returns no row before they start, and for a query that is checked at
     /// the end and does return a row before they have done their work.
@@ -223,6 +226,7 @@ impl QueryCoverage {
         for (known, query) in all.iter_mut().zip(further) {
             known.tables.extend(query.tables.iter().cloned());
             known.may_be_written |= query.may_be_written;
+            known.has_known_write |= query.has_known_write;
             known.needs_work |= query.needs_work;
         }
         let count = all.len();

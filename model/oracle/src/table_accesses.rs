@@ -108,15 +108,18 @@ impl<'a> TableAccesses<'a> {
     pub fn coverage(&self, query: &str) -> QueryCoverage {
         let mut reader = TableAccesses::new(self.dialect, self.definitions);
         reader.add_sql(query);
-        if reader.is_opaque {
-            return QueryCoverage::default();
-        }
         let reads = reader.reads.iter();
-        let tables = reads.clone().filter(|name| self.is_table(name));
+        let tables = reads
+            .clone()
+            .filter(|name| !reader.is_opaque && self.is_table(name));
+        let tables = BTreeSet::from_iter(tables.map(|table| table.name.clone()));
         let is_written = |name: &TableName| self.writes.iter().any(|w| w.table.may_equal(name));
+        let has_known_write = reads.clone().any(is_written);
+        let is_uncertain = reader.is_opaque || (self.is_opaque && !tables.is_empty());
         QueryCoverage {
-            tables: tables.map(|table| table.name.clone()).collect(),
-            may_be_written: self.is_opaque || reads.clone().any(is_written),
+            tables,
+            may_be_written: has_known_write || is_uncertain,
+            has_known_write,
             ..QueryCoverage::default()
         }
     }
@@ -623,6 +626,31 @@ mod tests {
         ] {
             let tables = Vec::from_iter(accesses.coverage(query).tables);
             assert_eq!(tables.join(" "), expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_is_only_assumed_gets_a_note() {
+        let definitions = definitions();
+        for (sql, query, notes) in [
+            ("ALTER TABLE tag ADD a int", "TABLE plan", 1),
+            (
+                "ALTER TABLE tag ADD a int; DELETE FROM plan",
+                "TABLE plan",
+                0,
+            ),
+            ("ALTER TABLE tag ADD a int", "TABLE pg_locks", 0),
+            ("DELETE FROM tag", "SELECT native() FROM plan", 1),
+            ("DELETE FROM plan", "SELECT native() FROM plan", 0),
+        ] {
+            let mut accesses = TableAccesses::new(Postgres, &definitions);
+            accesses.add_sql(sql);
+            let mut facts = crate::PropertyFacts::default();
+            facts.queries.push(accesses.coverage(query));
+            assert_eq!(facts.vacuity(), None, "{sql}; {query}");
+            assert_eq!(facts.notes().len(), notes, "{sql}; {query}");
+            facts.events.push("mail".to_owned());
+            assert_eq!(facts.notes(), []);
         }
     }
 

@@ -59,9 +59,22 @@ pub struct PropertyFacts {
 impl PropertyFacts {
     /// Iterates over the queries that must return no row, and whose tables no process has tried to
     /// write.
-    pub fn unwritten(&self) -> impl Iterator<Item = &QueryCoverage> {
+    fn unwritten(&self) -> impl Iterator<Item = &QueryCoverage> {
         let queries = self.queries.iter();
         queries.filter(|query| !query.is_sometimes && query.is_unwritten())
+    }
+
+    /// Iterates over the queries that must return no row, and whose tables are only assumed to be
+    /// written because some SQL could not be analyzed.
+    fn uncertain(&self) -> impl Iterator<Item = &QueryCoverage> {
+        let queries = self.queries.iter();
+        queries
+            .filter(|query| !query.is_sometimes && query.may_be_written && !query.has_known_write)
+    }
+
+    /// Returns whether the verdict or the notes depend on [`QueryCoverage::needs_work`].
+    pub fn needs_witness(&self) -> bool {
+        self.unwritten().chain(self.uncertain()).next().is_some()
     }
 
     /// Returns the name of a property that shows that the work was done.
@@ -80,10 +93,19 @@ impl PropertyFacts {
     }
 
     /// Returns a note for each query that passes only because another property shows that the work
-    /// was done.
+    /// was done. Without such a property, returns a note for each query whose tables are only assumed
+    /// to be written.
     pub fn notes(&self) -> Vec<Note> {
         let Some(witness) = self.witness() else {
-            return Vec::new();
+            let note = |query: &QueryCoverage| {
+                Note::coverage(format!(
+                    "no process is known to write a table that the query of `{}` reads, so the \
+                     check may have missed its subject; Rowlock cannot tell which tables some of the \
+                     SQL uses, such as a schema change or dynamic SQL",
+                    query.name
+                ))
+            };
+            return self.uncertain().map(note).collect();
         };
         let note = |query: &QueryCoverage| {
             Note::coverage(format!(
@@ -138,6 +160,7 @@ mod tests {
             name: name.to_owned(),
             tables: [name.to_owned()].into(),
             may_be_written,
+            has_known_write: may_be_written,
             ..QueryCoverage::default()
         }
     }

@@ -92,7 +92,7 @@ impl ActiveExploration {
             queries: self.query_coverage(sent),
         };
         // A query can teach the server new facts, so run it only if its result decides something.
-        if facts.unwritten().next().is_some() {
+        if facts.needs_witness() {
             for (query, property) in facts.queries.iter_mut().zip(&self.checks.properties) {
                 let rows = self.global.db.query_unordered(property.query, &[]);
                 query.needs_work = rows.is_ok_and(|rows| !rows.is_empty()) != query.is_sometimes;
