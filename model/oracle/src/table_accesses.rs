@@ -9,6 +9,7 @@
 //! does, it assumes that the statement reads and writes everything.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::definition::{Definition, KeyAction, WriteKinds};
@@ -57,6 +58,11 @@ pub struct TableAccesses<'a> {
     is_opaque: bool,
     /// The texts from `definitions` that have been analyzed, so that recursion ends.
     visited: BTreeSet<&'a str>,
+    /// The name and the text of each statement that `PREPARE` has defined, and that has not been
+    /// analyzed because no `EXECUTE` has that name.
+    prepared: Vec<(String, String)>,
+    /// The names that follow `EXECUTE`.
+    executed: BTreeSet<String>,
 }
 
 impl<'a> TableAccesses<'a> {
@@ -69,6 +75,8 @@ impl<'a> TableAccesses<'a> {
             writes: BTreeSet::new(),
             is_opaque: false,
             visited: BTreeSet::new(),
+            prepared: Vec::new(),
+            executed: BTreeSet::new(),
         }
     }
 
@@ -77,6 +85,10 @@ impl<'a> TableAccesses<'a> {
         // The server may split such a text into other tokens.
         self.is_opaque |= tokenize(sql, self.dialect).is_none();
         for statement in Statement::batch(sql, self.dialect) {
+            if let Some(prepared) = prepared_by(&statement) {
+                self.prepared.push(prepared);
+                continue;
+            }
             for table in read_tables(&statement) {
                 self.add_read(table);
             }
@@ -85,6 +97,15 @@ impl<'a> TableAccesses<'a> {
                 self.add_written_tables(&statement, at);
                 self.add_command(&statement, at);
             }
+        }
+        // Statements are added in any order, so an `EXECUTE` may precede its `PREPARE`.
+        while let Some(at) = self
+            .prepared
+            .iter()
+            .position(|(name, _)| self.executed.contains(name))
+        {
+            let (_, text) = self.prepared.swap_remove(at);
+            self.add_sql(&text);
         }
     }
 
@@ -215,7 +236,12 @@ impl<'a> TableAccesses<'a> {
     /// Adds the effects of the command at the position `at`, if it is one that runs other SQL or
     /// changes the schema.
     fn add_command(&mut self, statement: &Statement<'_>, at: usize) {
-        self.is_opaque |= statement.is(at, &["execute"]);
+        if statement.is(at, &["execute"]) {
+            // The name can also be that of a variable with dynamic SQL.
+            self.add_unknown();
+            self.executed
+                .extend(statement.table_at(at + 1).map(|found| found.name));
+        }
         if at > 0 && !statement.is_symbol(at - 1, ';') && !follows(statement, at, &BEFORE_COMMAND) {
             return;
         }
@@ -346,9 +372,65 @@ fn name_at(statement: &Statement<'_>, at: usize) -> Option<TableName> {
     statement.table_at(at).filter(|_| !is_inner)
 }
 
+/// Returns the name and the text of the statement that PostgreSQL's `PREPARE name AS ...` defines, or
+/// `None` for any other command.
+fn prepared_by(statement: &Statement<'_>) -> Option<(String, String)> {
+    if !statement.is(0, &["prepare"]) {
+        return None;
+    }
+    let body = statement.find(1, &["as"])? + 1..statement.tokens().len();
+    Some((statement.table_at(1)?.name, statement.text(body).to_owned()))
+}
+
+/// Returns the queries of the `WITH` clauses in a statement. Each has the position of its name, and the
+/// positions at which that name certainly hides a table: those after the query, up to the end of the
+/// command that the clause belongs to.
+fn with_queries(statement: &Statement<'_>) -> Vec<(usize, Range<usize>)> {
+    let after_group = |open: usize| statement.clause_end(open + 1, &[]) + 1;
+    let mut queries = Vec::new();
+    for with in (0..statement.tokens().len()).filter(|at| statement.is(*at, &["with"])) {
+        // In `INSERT ... WITH ... RETURNING` and `FOR ... IN WITH ... LOOP`, the clause belongs to a
+        // query that ends without a parenthesis.
+        let end = statement.clause_end(with, &["conflict", "duplicate", "returning", "loop"]);
+        let end = (with..end)
+            .find(|at| statement.is_symbol(*at, ';'))
+            .unwrap_or(end);
+        let mut name = with + 1 + usize::from(statement.is(with + 1, &["recursive"]));
+        loop {
+            let mut at = name + 1;
+            if statement.is_symbol(at, '(') {
+                at = after_group(at);
+            }
+            if !statement.is(at, &["as"]) {
+                break;
+            }
+            while statement.is(at, &["as", "not", "materialized"]) {
+                at += 1;
+            }
+            if !statement.is_symbol(at, '(') {
+                break;
+            }
+            at = after_group(at);
+            queries.push((name, at..end));
+            if !statement.is_symbol(at, ',') {
+                break;
+            }
+            name = at + 1;
+        }
+    }
+    queries
+}
+
 /// Returns the names in a statement that are in a place where a table is read. A column that has the
-/// name of a table, as in `SELECT account FROM transfer`, is not among them.
+/// name of a table, as in `SELECT account FROM transfer`, is not among them, nor is a `WITH` query.
 fn read_tables(statement: &Statement<'_>) -> Vec<TableName> {
+    let queries = with_queries(statement);
+    // The texts are compared, because quotes and case can distinguish two names.
+    let text = |at: usize| statement.text(at..statement.name_end(at));
+    let is_query = |at: usize| {
+        let mut visible = queries.iter().filter(|(_, scope)| scope.contains(&at));
+        visible.any(|(name, _)| text(*name) == text(at))
+    };
     let mut tables = Vec::new();
     // For each level of parentheses, whether the current token is in a `FROM` clause.
     let mut levels = vec![false];
@@ -363,7 +445,7 @@ fn read_tables(statement: &Statement<'_>) -> Vec<TableName> {
             || follows(statement, at, &["in"])
             || (*is_in_from && starts_item)
         {
-            tables.extend(statement.table_at(at));
+            tables.extend(statement.table_at(at).filter(|_| !is_query(at)));
         }
         if statement.is(at, &["from", "join"]) {
             // `IS DISTINCT FROM` is an operator.
@@ -491,6 +573,7 @@ mod tests {
             &[
                 ("SELECT * FROM charge FOR UPDATE OF charge", ""),
                 ("LOCK TABLE charge", ""),
+                ("PREPARE p (int) AS INSERT INTO charge VALUES ($1)", ""),
                 ("INSERT INTO plan SELECT * FROM charge", "plan"),
                 (
                     "UPDATE plan SET charge = 'DELETE FROM audit' FROM tag, item",
@@ -623,6 +706,18 @@ mod tests {
             ("SELECT * FROM event", "event event_1 event_2"),
             ("SELECT * FROM pg_locks, information_schema.plan", ""),
             ("SELECT native() FROM plan", ""),
+            ("WITH tag AS (TABLE plan) SELECT * FROM tag", "plan"),
+            ("WITH tag AS (TABLE tag) SELECT * FROM tag", "tag"),
+            ("WITH tag AS (TABLE plan) TABLE public.tag", "plan tag"),
+            (
+                "WITH tag (a) AS (TABLE plan), item AS MATERIALIZED (TABLE tag) TABLE item",
+                "plan",
+            ),
+            (
+                "SELECT 1 FROM (WITH tag AS (TABLE plan) TABLE tag) t, tag",
+                "plan tag",
+            ),
+            ("WITH tag AS (", ""),
         ] {
             let tables = Vec::from_iter(accesses.coverage(query).tables);
             assert_eq!(tables.join(" "), expected, "{query}");
@@ -640,6 +735,8 @@ mod tests {
                 0,
             ),
             ("ALTER TABLE tag ADD a int", "TABLE pg_locks", 0),
+            ("EXECUTE p; PREPARE p AS DELETE FROM plan", "TABLE plan", 0),
+            ("EXECUTE q; PREPARE p AS DELETE FROM plan", "TABLE plan", 1),
             ("DELETE FROM tag", "SELECT native() FROM plan", 1),
             ("DELETE FROM plan", "SELECT native() FROM plan", 0),
         ] {
