@@ -209,6 +209,12 @@ pub struct QueryCoverage {
 }
 
 impl QueryCoverage {
+    /// Sets [`needs_work`](Self::needs_work) from whether the query returns a row before the processes
+    /// start.
+    pub fn set_initial_result(&mut self, has_rows: bool) {
+        self.needs_work = has_rows != self.is_sometimes;
+    }
+
     /// Returns whether the query reads tables, and no process has tried to write any of them.
     pub fn is_unwritten(&self) -> bool {
         !self.tables.is_empty() && !self.may_be_written

@@ -310,6 +310,18 @@ impl Statement {
         }
     }
 
+    /// Creates the entry for a *ping*, a request with which a driver tests its connection. A comment has
+    /// the same effect as an empty query, and shows its purpose in a report.
+    pub fn ping() -> Statement {
+        Statement::batch("/* Ping */")
+    }
+
+    /// Returns whether this is a query without a statement, as a [ping](Self::ping) is.
+    pub fn is_ping(&self) -> bool {
+        self.kind == StatementKind::Sql
+            && crate::sql_text::statements(&self.sql, crate::Dialect::Postgres).is_empty()
+    }
+
     /// Returns the client action, such as waiting for a notification, if this entry records one
     /// instead of SQL.
     pub fn action(&self) -> Option<&ClientAction> {

@@ -186,6 +186,13 @@ impl Scope {
         self.unused.retain(|kind| other.unused.contains(kind));
     }
 
+    /// Extends the scope to a verdict that also rests on the search of `other`, such as one with another
+    /// query plan. Adds the [bounds that have affected](Self::add_used) that search, and its omissions.
+    pub fn add_search(&mut self, other: &Scope) {
+        self.add_used(other);
+        self.omissions.extend(other.omissions.iter().cloned());
+    }
+
     fn uses(&self, kind: BoundKind) -> bool {
         !self.unused.contains(&kind)
     }

@@ -189,7 +189,7 @@ impl Request {
     /// query or a lone `Sync`. Drivers send such requests to test a connection.
     pub(crate) fn is_ping(&self) -> bool {
         match &self.statement {
-            Some(statement) => words(&statement.sql).is_some_and(|words| words.is_empty()),
+            Some(statement) => statement.is_ping(),
             None => self.analyzes.is_none(),
         }
     }
@@ -214,7 +214,7 @@ impl Request {
             (Some(statement), _) => statement.clone(),
             _ if self.continues => Statement::protocol(ProtocolStep::Fetch, None),
             (None, Some(sql)) => Statement::protocol(ProtocolStep::Parse, Some(sql)),
-            (None, None) if self.end == RequestEnd::Query => Statement::batch("/* Ping */"),
+            (None, None) if self.end == RequestEnd::Query => Statement::ping(),
             (None, None) => Statement::protocol(ProtocolStep::Sync, None),
         }
     }

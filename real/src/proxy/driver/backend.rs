@@ -60,10 +60,9 @@ impl Step<'_> {
         } else {
             self.reaction == self.no_reaction
         };
-        let has_timer = |limit| match (limit, self.instance.clock().next_timer) {
-            (_, None) => false,
-            (SleepLimit::Until(end), Some(due)) => due <= end,
-            (SleepLimit::Horizon(_), Some(_)) => true,
+        let has_timer = |limit: SleepLimit| {
+            let due = self.instance.clock().next_timer;
+            due.is_some_and(|due| !limit.excludes(due))
         };
         is_asleep && self.sleep_limit.is_some_and(has_timer)
     }

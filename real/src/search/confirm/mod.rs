@@ -418,7 +418,10 @@ fn policy(counterexample: SimulatedViolation<'_>, mode: Mode) -> Policy {
         patience: PATIENCE,
         unscheduled: Unscheduled {
             // A ping must not reach the server ahead of the fault that makes it fail.
-            pings: !events.iter().flat_map(|e| &e.statement).any(is_ping),
+            pings: !events
+                .iter()
+                .flat_map(|e| &e.statement)
+                .any(Statement::is_ping),
             ..Unscheduled::default()
         },
         // A timer must not fire on its own while its program is paused.
@@ -481,13 +484,6 @@ fn is_handshake(event: &Event) -> bool {
         .statement
         .iter()
         .any(|statement| statement.is(ProtocolStep::Connect))
-}
-
-/// Returns whether a request of a schedule has no SQL statement. That is how the simulator records a
-/// ping, whichever message the program has used for it.
-fn is_ping(request: &Statement) -> bool {
-    request.kind == StatementKind::Sql
-        && sql_text::statements(&request.sql, Dialect::Postgres).is_empty()
 }
 
 fn evidence(violation: &Violation) -> Evidence {
@@ -1068,7 +1064,7 @@ impl Follower<'_, '_> {
     ) -> Result<Match, Halt> {
         let actor = &self.events[number].actor;
         let is_parse = wanted.is(ProtocolStep::Parse);
-        let is_auxiliary = is_parse || is_ping(wanted) || wanted.is(ProtocolStep::Sync);
+        let is_auxiliary = is_parse || wanted.is_ping() || wanted.is(ProtocolStep::Sync);
         let dialect = self.run.database.dbms.dialect();
         let wanted_shape = shape(&wanted.sql);
         let start = Instant::now();
@@ -1083,7 +1079,7 @@ impl Follower<'_, '_> {
             let is_taken = |at: usize| self.sessions.values().any(|other| *other == at);
             held.sort_by_key(|(at, _)| (Some(*at) != bound, is_taken(*at)));
             let is_same = |request: &Request| match &request.statement {
-                _ if is_ping(wanted) => request.is_ping(),
+                _ if wanted.is_ping() => request.is_ping(),
                 // The simulator applies the options of a handshake just before the first request.
                 None if wanted.is(ProtocolStep::Connect) => request.is_ping(),
                 Some(statement) => shape(&statement.sql) == wanted_shape,
@@ -1132,7 +1128,7 @@ impl Follower<'_, '_> {
                 let request = self.run.connections[at].held.as_ref();
                 if let Some(sent) = request.and_then(|request| request.statement.as_ref())
                     && !is_handshake(&self.events[number])
-                    && !is_ping(wanted)
+                    && !wanted.is_ping()
                 {
                     self.differences.compare_statement(number, sent);
                 }

@@ -95,7 +95,7 @@ impl ActiveExploration {
         if facts.needs_witness() {
             for (query, property) in facts.queries.iter_mut().zip(&self.checks.properties) {
                 let rows = self.global.db.query_unordered(property.query, &[]);
-                query.needs_work = rows.is_ok_and(|rows| !rows.is_empty()) != query.is_sometimes;
+                query.set_initial_result(rows.is_ok_and(|rows| !rows.is_empty()));
             }
         }
         facts

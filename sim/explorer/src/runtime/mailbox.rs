@@ -158,8 +158,7 @@ impl HostRequest {
             HostRequest::Exec(_, sql, args) => Statement::new(Arc::clone(sql), args.to_vec()),
             HostRequest::Batch(_, sql) => Statement::batch(Arc::clone(sql)),
             HostRequest::Client(_, request) => match &**request {
-                // A comment has the same effect as an empty query, and shows its purpose in a report.
-                ClientRequest::Query(sql) if sql.is_empty() => Statement::batch("/* Ping */"),
+                ClientRequest::Query(sql) if sql.is_empty() => Statement::ping(),
                 ClientRequest::Query(sql) => Statement::batch(Arc::clone(sql)),
                 ClientRequest::Extended(step, args) => {
                     let executed = Statement::new(Arc::clone(&step.sql), args.to_vec());

@@ -86,9 +86,7 @@ impl PlanShare {
         }
         let mut combined = PlanShare::combine_last_searches(&shares);
         for (result, _) in &shares {
-            combined.scope.add_used(&result.scope);
-            let omissions = result.scope.omissions.iter().cloned();
-            combined.scope.omissions.extend(omissions);
+            combined.scope.add_search(&result.scope);
         }
         combined.add_violations(passed);
         combined

@@ -108,11 +108,7 @@ impl ActiveExploration {
             });
             // Another plan can lead a process to other code, such as a sleep before a retry.
             match &found {
-                Ok(found) => {
-                    exploration.scope.add_used(&found.scope);
-                    let omissions = found.scope.omissions.iter().cloned();
-                    exploration.scope.omissions.extend(omissions);
-                }
+                Ok(found) => exploration.scope.add_search(&found.scope),
                 Err(_) => exploration.scope.unused.clear(),
             }
             let is_violated = |found: &Exploration| found.verdict.violation().is_some();

@@ -79,6 +79,13 @@ pub enum SleepLimit {
     Horizon(Duration),
 }
 
+impl SleepLimit {
+    /// Returns whether a timer that is due at this time on the program's clock must not expire.
+    pub fn excludes(self, due: Duration) -> bool {
+        matches!(self, SleepLimit::Until(end) if due > end)
+    }
+}
+
 /// Returns how long the sleeps of a program are followed in a check whose longest pause is `max_delay`:
 /// an hour, or `max_delay` if that is longer. A user who only rules out long pauses does not mean to
 /// rule out later work.
@@ -163,7 +170,7 @@ pub fn sleep<B: Backend>(
             _ => due.max(sleep.length),
         };
         match limit {
-            SleepLimit::Until(end) if deadline > end => return Ok(sleep),
+            _ if limit.excludes(deadline) => return Ok(sleep),
             SleepLimit::Until(end) => expiry = expiry.min(end.saturating_sub(start)),
             SleepLimit::Horizon(horizon) => {
                 let has_many_timers = sleep.silent_timers.len() >= pace.punctual_timers;

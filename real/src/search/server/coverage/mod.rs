@@ -67,13 +67,13 @@ impl InitialState {
             accesses.add_unknown();
         }
         let coverage = |((property, sql), has_rows): ((&Property, &str), &bool)| {
-            let is_sometimes = property.when == When::Sometimes;
-            QueryCoverage {
+            let mut query = QueryCoverage {
                 name: property.name.to_string(),
-                is_sometimes,
-                needs_work: *has_rows != is_sometimes,
+                is_sometimes: property.when == When::Sometimes,
                 ..accesses.coverage(sql)
-            }
+            };
+            query.set_initial_result(*has_rows);
+            query
         };
         case.queries().zip(&self.has_rows).map(coverage).collect()
     }
