@@ -44,8 +44,8 @@ pub struct Bounds {
     /// blocked (Musuvathi and Qadeer, PLDI 2007). 0 makes statements atomic.
     pub preemptions: u32,
     /// The maximum number of delays of external programs per run. A *delay* is a deviation from the
-    /// default timing: either a reply overtakes an earlier one to the same instance of a program,
-    /// or an instance is paused while time passes.
+    /// default timing: either a statement of a program is held back while any number of other inputs
+    /// reach the same instance, or an instance is paused while time passes.
     ///
     /// With `None`, the search must cover one delay, and goes on to more as long as that is cheap.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -143,7 +143,7 @@ pub(crate) fn attempt(
     })
 }
 
-/// What one search of a case passes on to the next.
+/// The state that the successive searches of one case share, such as its bounds and its recordings.
 struct Searches<'a> {
     scenario: &'a Scenario,
     /// The case, with the bounds of the next search.

@@ -42,7 +42,7 @@ struct Step<'a> {
     /// The calls to HTTP services that have not been answered yet.
     calls: Vec<(ConnectionId, Call)>,
     reaction: Reaction,
-    /// What `reaction` is for as long as the program has done nothing.
+    /// The value that `reaction` has as long as the program has done nothing.
     no_reaction: Reaction,
 }
 

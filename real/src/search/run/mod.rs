@@ -245,7 +245,7 @@ pub(crate) struct RunRecord {
     /// Whether the proxy has replayed the recorded behavior of some program from earlier runs,
     /// instead of running that program.
     pub(crate) has_reused: bool,
-    /// What all runs so far have left out, for example because a program has used a service whose
+    /// The leftovers of all runs so far, for example because a program has used a service whose
     /// calls Rowlock does not control. Unlike [`Activity::gap`], this includes the serial runs, so
     /// the value of the latest run replaces earlier ones.
     pub(crate) leftovers: Vec<Leftover>,

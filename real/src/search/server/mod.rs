@@ -72,8 +72,8 @@ pub(super) struct ServerRunner<'a> {
     may_have_written: bool,
     /// The number of serial runs since the search has last started over.
     serial_runs: u64,
-    /// What the queries of the properties depend on. It is read in the first concurrent run, if the
-    /// case has such a query.
+    /// The catalog, and the initial results of the properties' queries. They are read in the first
+    /// concurrent run, if the case has such a query.
     initial_state: Option<InitialState>,
 }
 

@@ -100,13 +100,14 @@ pub(crate) struct Sleep {
     pub(crate) caller: &'static Location<'static>,
 }
 
-/// What a timer does to an external program. If the timer fires while the explorer is delaying a reply
+/// The effect of a timer on an external program. If the timer fires while the explorer is delaying a reply
 /// to that program, this decides whether the delay continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TimerKind {
     /// The program acts, for example by sending a statement. That ends the delay.
     Visible,
     /// The program does nothing visible, except perhaps to close connections. The delay continues.
+    /// The guides and the scope of a verdict call this an *idle timer*.
     Silent,
     /// The program does nothing visible, but this is its last such timer before it acts. The silent
     /// timers may have changed its memory, as a timeout does that abandons a request. So the reply may
@@ -124,7 +125,7 @@ pub struct Wake {
     /// without the values. If [`TimeUse::timeouts`](crate::TimeUse::timeouts) contains it, the
     /// timer is a timeout that the program handles, and may fire before the reply arrives.
     pub wait: u64,
-    /// What the timer does to the program.
+    /// The effect of the timer on the program.
     pub kind: TimerKind,
     /// Whether the clock may pass this timer without stopping while some process is paused. This is
     /// set once the program has woken up many times. A program that polls while it waits for the
