@@ -518,9 +518,8 @@ impl Execution<'_> {
             self.release_reports(process, usize::MAX)?;
         }
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
-        // A program that fails after it has lost a connection is treated as if it had crashed, so
-        // the locks of its other sessions are no leak.
-        let has_crashed = bad_exit.is_some() && self.members[process].has_lost_connection;
+        let has_lost = self.members[process].has_lost_connection;
+        let has_crashed = reaction.exit.iter().any(|e| e.is_like_crash(has_lost));
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));
         }

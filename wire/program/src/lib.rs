@@ -492,6 +492,12 @@ impl Exit {
         }
     }
 
+    /// Returns whether the program is treated as if it had crashed, so that the locks which it still
+    /// holds are no leak. That is so if it has failed after losing a connection to the database.
+    pub fn is_like_crash(&self, has_lost_connection: bool) -> bool {
+        has_lost_connection && *self != Exit::Success
+    }
+
     /// Describes the end, such as "exit status 1", unless it is a success.
     pub fn failure(&self) -> Option<String> {
         let describe = |code| format!("exit status {code}");

@@ -113,9 +113,8 @@ pub(super) async fn act(
             let stdout = bindings.instantiate(&step.behavior.stdout);
             host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
             // The sessions stay open, so that the explorer can check them for leaked locks before
-            // it closes them. A program that fails after it has lost a connection is treated as if
-            // it had crashed, so the locks of its other sessions are no leak.
-            let has_crashed = has_lost_session && exit.failure().is_some();
+            // it closes them.
+            let has_crashed = exit.is_like_crash(has_lost_session);
             for session in idle.into_values() {
                 if has_crashed {
                     let _ = session.close().await;
