@@ -74,6 +74,25 @@ def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
     rowlock.assert_violated("once")
 
 
+def test_the_ping_of_a_worker_fails_after_an_idle_timeout(rowlock):
+    def pinging(url):
+        while True:
+            with psycopg.connect(url, autocommit=True) as connection:
+                connection.execute("SET idle_session_timeout = '5s'")
+                if job := connection.execute(TAKE).fetchone():
+                    report(f"job {job[0]} handled")
+                    time.sleep(6)
+                    try:
+                        connection.execute("")
+                    except psycopg.OperationalError:
+                        report(f"job {job[0]} handled")
+            time.sleep(600)
+
+    rowlock.setup(SCHEMA).process(pinging).allow_no_contention().delays(0).episodes(2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").at_most_once("once", "job * handled")
+    rowlock.assert_violated("once")
+
+
 def test_faults_are_aimed_at_writes_behind_a_pooler(rowlock):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True)).pooler(2)
     rowlock.enqueue("INSERT INTO job VALUES ({n})").drops(1).delays(0).episodes(20)

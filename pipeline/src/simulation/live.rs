@@ -179,6 +179,17 @@ impl<'a> Runner<'a> {
 
     /// Runs the series with this number, counted from 1.
     pub(super) fn series(&self, number: u32, on_progress: &mut OnProgress<'_>) -> Attempt {
+        self.run_series(number, false, on_progress)
+    }
+
+    /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
+    /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
+    fn run_series(
+        &self,
+        number: u32,
+        sends_pings: bool,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Attempt {
         let Runner {
             scenario,
             case,
@@ -201,7 +212,10 @@ impl<'a> Runner<'a> {
             start_micros: db.now_micros(),
         };
         let server = db.protocol().expect("its clock has been started");
-        let workers = programs::clients(case, options).map(|c| c.into_worker(server, seed));
+        let workers = programs::clients(case, options).map(|mut client| {
+            client.may_lose_sessions |= sends_pings;
+            client.into_worker(server, seed)
+        });
         let workers = Vec::from_iter(workers);
         let producer = case.live.enqueue.as_ref().map(|enqueue| match enqueue {
             Enqueue::Sql(sql) => sql_producer(Arc::clone(&sql.text)),
@@ -246,6 +260,11 @@ impl<'a> Runner<'a> {
                 };
             }
         };
+        if workers.iter().any(|(_, runs)| runs.may_have_wrong_ping()) {
+            // End the processes of these workers before the next ones start.
+            drop(workers);
+            return self.run_series(number, true, on_progress);
+        }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
             let mut diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
             let help = "workers that never exit can be checked only on the simulator; a version \

@@ -208,8 +208,13 @@ pub trait LiveProgram {
     fn leftover(&self) -> Option<Leftover>;
 
     /// Returns notes on what the program tried to do outside the database, such as changing files
-    /// or connecting to other services.
-    fn notes(&self) -> Vec<Note>;
+    /// or connecting to other services. Unless the check `has_violation`, the notes also say which
+    /// reactions of the program were not run.
+    fn notes(&self, has_violation: bool) -> Vec<Note>;
+
+    /// Records that the server has ended a session of the running program, for example because of
+    /// an idle timeout.
+    fn note_lost_session(&self);
 
     /// Ends the running instances of the program and discards their recordings. The caller
     /// guarantees that it will not replay them.

@@ -26,6 +26,12 @@ use crate::{Greeting, Pings, protocol_of};
 /// shorter pauses of their own, which must not count.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(10);
 
+/// The note on a program whose idle connection has stayed open after the end of its session. The
+/// program's name precedes this text.
+pub(super) const UNNOTICED_LOSS: &str = "learned that a session had ended only when it next used \
+    that connection, unless it was listening there; code that reacts sooner, such as a handler for \
+    closed connections, was not run";
+
 /// An unmodified program to explore.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -171,9 +177,7 @@ impl ExternalProgram for SharedRecording {
             ),
             (
                 recording.has_lost_session,
-                "learned that a session had ended only when it next used that connection, unless it \
-                 was listening there; code that reacts sooner, such as a handler for closed \
-                 connections, was not run",
+                UNNOTICED_LOSS,
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),

@@ -36,7 +36,7 @@ impl GlobalState {
     /// to the state in which it next waits or ends.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
         let is_error = error_class(&event).is_some();
-        if self.config.has_programs {
+        if self.config.actors[process].is_external {
             self.report_lost_sessions(process);
         }
         let GlobalState {
@@ -79,9 +79,13 @@ impl GlobalState {
                 && matches!(conn.client, ClientState::Open | ClientState::Lost)
                 && self.db.is_terminated(self.server_id(at))
         };
-        if let Some(program) = &self.tries[self.config.actors[process].trie].external
-            && self.connection_range(process).any(is_lost)
-        {
+        if !self.connection_range(process).any(is_lost) {
+            return;
+        }
+        let trie = &self.tries[self.config.actors[process].trie];
+        if let Some(program) = &trie.external {
+            program.note_lost_session();
+        } else if let Some(program) = &trie.live {
             program.note_lost_session();
         }
     }

@@ -29,7 +29,7 @@ use rustc_hash::FxHashMap;
 
 use super::hash::Digests;
 use crate::error::ExploreError;
-use crate::program::{ExternalProgram, ProcessSpec};
+use crate::program::{ExternalProgram, LiveProgram, ProcessSpec};
 use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
     Program, RequestOrigin, RunningProcess, Wake, response_outcome,
@@ -245,9 +245,9 @@ pub(crate) struct Trie {
     is_external: bool,
     /// The external program that the process represents, except in the live mode.
     pub(super) external: Option<Rc<dyn ExternalProgram>>,
-    /// Whether the process is a worker in the live mode. Its histories are so long that they are
-    /// not replayed just to check that it is deterministic.
-    is_live: bool,
+    /// The program that the process represents in the live mode. Its histories are so long that they
+    /// are not replayed just to check that it is deterministic.
+    pub(super) live: Option<Rc<dyn LiveProgram>>,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
     pub(crate) digests: Digests,
@@ -267,7 +267,7 @@ impl Trie {
             sessions: spec.sessions,
             is_external: spec.is_program(),
             external: spec.external.clone(),
-            is_live: spec.live.is_some(),
+            live: spec.live.clone(),
             nodes: Vec::new(),
             digests: Digests::default(),
             roots: Edges::default(),
@@ -529,7 +529,7 @@ impl Trie {
             poll_result,
             origin,
         });
-        if !self.is_live && should_check_determinism(self.nodes.len()) {
+        if self.live.is_none() && should_check_determinism(self.nodes.len()) {
             let context = self.nodes[id.0 as usize].origin.context.clone();
             self.rebuild(id, &context)?;
         }

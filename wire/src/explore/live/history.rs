@@ -87,7 +87,7 @@ struct History {
 /// initial state, and then repeatedly gives them a few jobs with at most one fault.
 pub(super) struct Histories {
     pub(super) client: Client,
-    greeting: Greeting,
+    pub(super) greeting: Greeting,
     seed: SeriesSeed,
     histories: Vec<History>,
     /// Each step of any run, with the index of the run in `histories` and the step's index within
@@ -98,6 +98,8 @@ pub(super) struct Histories {
     /// Whether the program is known to exit when its work is done: some run has exited successfully
     /// without a preceding timeout or lost connection.
     pub(super) ends_by_itself: bool,
+    /// Whether the server has ended a session of the running program in some run.
+    pub(super) has_lost_session: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
     pub(super) denials: Denials,
@@ -146,6 +148,7 @@ impl Histories {
             steps: Vec::new(),
             runs: 0,
             ends_by_itself: false,
+            has_lost_session: false,
             cutoff: None,
             denials: Denials::default(),
         }

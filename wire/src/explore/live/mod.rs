@@ -29,7 +29,7 @@ use rowlock_program::Program;
 
 use self::history::Histories;
 pub use self::setup::{run_setup, start_micros};
-use super::client::Client;
+use super::client::{Client, UNNOTICED_LOSS};
 use super::playback::Transcript;
 use crate::{Greeting, Pings};
 
@@ -96,6 +96,13 @@ impl Client {
 pub struct Runs(Rc<Shared>);
 
 impl Runs {
+    /// Returns whether a [ping](Pings) of the worker may have succeeded although its session had ended.
+    /// The series must then be repeated with [`Client::may_lose_sessions`].
+    pub fn may_have_wrong_ping(&self) -> bool {
+        let histories = self.0.0.borrow();
+        histories.has_lost_session && histories.greeting.pings.has_assumed_session()
+    }
+
     /// Returns the requests and replies of a run from its start up to the step with this number, or
     /// `None` if there is no such step. The trace of a counterexample has the
     /// [number](rowlock_model::inspection::Trace::last_recorded_steps) of each process's last step.
@@ -123,12 +130,21 @@ impl LiveProgram for Shared {
         outside.or_else(|| histories.cutoff.clone())
     }
 
-    fn notes(&self) -> Vec<Note> {
+    fn notes(&self, has_violation: bool) -> Vec<Note> {
         let histories = self.0.borrow();
         let name = &histories.client.name;
         let denials = &histories.denials;
-        let notes = [denials.note(name), denials.note_on_files(name)];
+        let loss = || Note::assumption(format!("`{name}` {UNNOTICED_LOSS}"));
+        let notes = [
+            denials.note(name),
+            denials.note_on_files(name),
+            (histories.has_lost_session && !has_violation).then(loss),
+        ];
         notes.into_iter().flatten().collect()
+    }
+
+    fn note_lost_session(&self) {
+        self.0.borrow_mut().has_lost_session = true;
     }
 
     fn forget(&self) {

@@ -181,7 +181,8 @@ impl<'a> SeriesRun<'a> {
         let mut plans = Vec::new();
         let halt = self.run_episodes(series, &mut plans, progress).err();
         let tally = std::mem::take(&mut self.tally);
-        let mut notes = Vec::from_iter(self.programs().flat_map(LiveProgram::notes));
+        let has_violation = matches!(halt, Some(Halt::Failed(_)));
+        let mut notes = Vec::from_iter(self.programs().flat_map(|p| p.notes(has_violation)));
         notes.extend(tally.discarded.as_ref().map(|property| {
             let text = format!(
                 "some random runs (episodes) were not counted: they violated `{property}`, but \
@@ -199,7 +200,7 @@ impl<'a> SeriesRun<'a> {
                  the job may or may not have been added",
             ));
         }
-        if matches!(halt, Some(Halt::Failed(_))) {
+        if has_violation {
             notes.extend(self.run.false_alarm_notes());
         } else {
             notes.extend(self.run.pool_note());
