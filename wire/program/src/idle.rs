@@ -71,8 +71,8 @@ impl Detector {
     }
 
     /// Reads the scheduler state of the threads that have probably run, and returns whether all of
-    /// them are asleep. These are the threads that have run recently, and those for which `supervisor`
-    /// has only now stopped vouching.
+    /// them are asleep. These are the threads that have run recently, and those that `supervisor` knew
+    /// to be asleep in the previous round, but that can have woken since.
     pub(crate) fn read_active(&mut self, supervisor: Option<&Supervisor>) -> bool {
         let candidates = match supervisor.map(Supervisor::threads) {
             Some(Some(threads)) => threads.uncertain,
@@ -90,11 +90,6 @@ impl Detector {
     /// Reads the scheduler state of all threads of the program that can have woken. [`Change::None`]
     /// means that no thread has run since its previous reading. So all threads were asleep during any
     /// checks that the caller made just before this call.
-    ///
-    /// # Panics
-    ///
-    /// With debug assertions, this also reads the threads that `supervisor` takes to be asleep, and
-    /// panics if one has woken for a reason that the supervisor has missed.
     pub(crate) fn read_all(
         &mut self,
         threads: &Threads,
@@ -102,11 +97,6 @@ impl Detector {
     ) -> Change {
         self.forget_ended(threads);
         self.waits.clear();
-        // The order matters: the signal that has woken a thread is pending until the supervisor has
-        // seen a thread stop, so one of the two later checks explains every legitimate wake-up.
-        let woken = supervisor
-            .filter(|_| cfg!(debug_assertions))
-            .and_then(|supervisor| self.find_woken(threads, supervisor));
         let has_signal = self.may_have_signal(&threads.asleep);
         let doubted = if has_signal { &threads.asleep[..] } else { &[] };
         let mut change = Change::None;
@@ -119,18 +109,19 @@ impl Detector {
         if change != Change::None {
             return change;
         }
-        if supervisor.is_some_and(|supervisor| !supervisor.confirm_asleep(threads)) {
-            return Change::Ran;
+        let is_current = supervisor.is_none_or(|supervisor| {
+            // A thread in an unconfirmed wait may be runnable, so it must be read again next time.
+            if self.has_wait(Wait::Unconfirmed) {
+                supervisor.threads().as_ref() == Some(threads)
+            } else {
+                supervisor.confirm_asleep(threads)
+            }
+        });
+        if is_current {
+            Change::None
+        } else {
+            Change::Ran
         }
-        debug_assert_eq!(woken, None, "a thread has woken unnoticed");
-        Change::None
-    }
-
-    /// Returns a thread that the supervisor takes to be asleep, but that has left its wait.
-    fn find_woken(&mut self, threads: &Threads, supervisor: &Supervisor) -> Option<ThreadId> {
-        let is_outdated = || supervisor.threads().as_ref() != Some(threads);
-        let mut asleep = threads.asleep.iter().copied();
-        asleep.find(|id| self.watch(*id).files.has_left_wait(is_outdated))
     }
 
     /// Returns whether a signal may be pending for the process of one of these threads.

@@ -175,10 +175,7 @@ impl ExternalProgram for SharedRecording {
                 "gave a server error or no response in some runs, which did not count as a \
                  violation",
             ),
-            (
-                recording.has_lost_session,
-                UNNOTICED_LOSS,
-            ),
+            (recording.has_lost_session, UNNOTICED_LOSS),
             (
                 !rowlock_program::has_exact_idle_detection(),
                 "was assumed to be waiting whenever it had sent nothing for a moment, which may \

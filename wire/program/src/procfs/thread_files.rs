@@ -44,10 +44,6 @@ impl ProcFile {
     /// Reads the start of the file into `buffer`, and returns the bytes that were read.
     fn read<'a>(&mut self, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
         Cost::ThreadFile.count();
-        self.read_uncounted(buffer)
-    }
-
-    fn read_uncounted<'a>(&mut self, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
         let length = match &self.file {
             Some(file) => file.read_at(buffer, 0)?,
             None => {
@@ -160,24 +156,6 @@ impl ThreadFiles {
     pub(crate) fn may_have_process_signal(&mut self) -> bool {
         let status = self.status.read_text().unwrap_or_default();
         status_field(&status, "\nShdPnd:\t") != Some("0000000000000000")
-    }
-
-    /// Returns whether a thread that stops for its supervisor at the end of each system call has left
-    /// its wait. This is for assertions, so the readings are not counted.
-    ///
-    /// The kernel may wake a thread without ending its wait. If the thread is running, this function
-    /// therefore waits until it has stopped or sleeps again, or until `is_moot` returns true.
-    pub(crate) fn has_left_wait(&mut self, is_moot: impl Fn() -> bool) -> bool {
-        loop {
-            match self
-                .stat
-                .read_uncounted(&mut [0; STAT_START_BYTES])
-                .map(parse_state)
-            {
-                Ok(Some(b'R')) if !is_moot() => std::thread::yield_now(),
-                state => return matches!(state, Ok(Some(b't'))),
-            }
-        }
     }
 
     /// Returns where the thread waits according to its system call, if that can be read. The kernel

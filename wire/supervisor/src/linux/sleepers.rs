@@ -92,7 +92,7 @@ impl Sleepers {
         self.generation
     }
 
-    /// Returns whether a thread has entered a tracked wait. It may not have fallen asleep yet.
+    /// Returns whether a thread last stopped at the entry or the exit of a tracked wait.
     pub(super) fn contains(&self, tid: Pid) -> bool {
         self.threads.contains_key(&tid)
     }

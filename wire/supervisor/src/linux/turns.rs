@@ -55,6 +55,8 @@ pub(super) struct Turn {
     /// done so yet.
     pub(super) is_over: bool,
     pub(super) sleepers: Sleepers,
+    /// Whether a thread that `sleepers` took to be asleep has been woken by another, which is a bug.
+    has_missed_wakeup: bool,
 }
 
 impl Thread {
@@ -110,8 +112,12 @@ impl State {
     /// Tells the [`Sleepers`] about the system call at which a thread is stopped, and about the signal
     /// that it will get. Returns the call, or `None` if the thread has been killed.
     fn note_call(&mut self, tid: Pid, signal: i32) -> Option<Call> {
-        let call = Registers::read(tid).ok().map(|registers| registers.call());
+        let registers = Registers::read(tid).ok();
+        let call = registers.map(|registers| registers.call());
         let sleepers = &mut self.turn.sleepers;
+        // A futex wait returns 0 only if another thread has ended it.
+        self.turn.has_missed_wakeup |=
+            sleepers.is_asleep(tid) && registers.is_some_and(|r| r.result() == 0);
         match &call {
             Some(call) if signal == 0 => {
                 sleepers.note_call(call, self.threads[&tid].is_in_virtual_sleep());
@@ -141,6 +147,7 @@ impl State {
 
     /// See [`Supervisor::confirm_asleep`](super::Supervisor::confirm_asleep).
     pub(super) fn confirm_asleep(&mut self, generation: u64) -> bool {
+        debug_assert!(!self.turn.has_missed_wakeup, "a thread has woken unnoticed");
         if generation != self.turn.sleepers.generation() {
             return false;
         }
