@@ -92,9 +92,6 @@ pub struct Instance {
     /// This is set when a program with virtual time is found idle, since no timer can then wake it.
     /// It is cleared by any traffic, and whenever the caller waits for the program.
     is_settled: bool,
-    /// Whether the wait that has just ended found no pipe or socket ready, so that the next
-    /// [`advance`](Self::advance) need not poll them again.
-    is_freshly_polled: bool,
     has_exited: bool,
     has_failed: bool,
     /// What is known about the program's database apart from its connections to Rowlock, such as
@@ -236,7 +233,6 @@ impl Instance {
             has_virtual_time: false,
             server_clock: None,
             is_settled: false,
-            is_freshly_polled: false,
             has_exited: false,
             has_failed: false,
             database: DatabaseUse::Unknown,
@@ -448,7 +444,6 @@ impl Instance {
         wait_for(&mut interests, timeout.min(limit))?;
         let is_ready = |descriptor: &PollFd<'_>| !descriptor.revents().is_empty();
         let has_rung = interests.get(bell_index).is_some_and(is_ready);
-        self.is_freshly_polled = !interests[..bell_index].iter().any(is_ready);
         let supervisor = self.supervisor().filter(|_| has_rung);
         Ok(supervisor.inspect(|s| s.reset_bell()).is_some())
     }
@@ -794,11 +789,7 @@ impl Instance {
         self.replace_if_frozen()?;
         // The pipes are read last, so that they are empty once the program has ended.
         let exit = self.process.try_wait()?;
-        let ready = if std::mem::take(&mut self.is_freshly_polled) && exit.is_none() {
-            Ready::Only(Vec::new())
-        } else {
-            Ready::among(self.interests().0)
-        };
+        let ready = Ready::among(self.interests().0);
         let has_output = !ready.is_empty() && self.read_pipes(&ready)?;
         let has_traffic = !ready.is_empty() && self.serve_sockets(&ready)?;
         self.relay
