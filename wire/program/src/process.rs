@@ -212,6 +212,7 @@ impl Process {
             .ok_or(io::Error::from(ErrorKind::Unsupported))?;
         // The copy has the watchdog's variable from its template.
         let (leader, tree) = watchdog::register(|_, _| Ok(Leader::traced(template.copy()?)))?;
+        Cost::Copy.count();
         let mut copy = Process::new(leader, tree, self.events.clone());
         copy.output = self.output.clone();
         copy.view = self.view.clone();

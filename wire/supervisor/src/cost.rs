@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub enum Cost {
     /// A command was started from its executable. A child of a fork server does not count.
     Start,
+    /// A run began as a [copy](crate::Supervisor::copy) of a program that had already started.
+    Copy,
     /// A thread of a program has stopped for its supervisor, or has ended.
     Stop,
     /// A virtual timer has expired.
@@ -20,7 +22,13 @@ static TOTALS: [AtomicU64; Cost::ALL.len()] = [const { AtomicU64::new(0) }; Cost
 
 impl Cost {
     /// All operations, in the order in which they are printed.
-    pub const ALL: [Cost; 4] = [Cost::Start, Cost::Stop, Cost::Timer, Cost::ThreadFile];
+    pub const ALL: [Cost; 5] = [
+        Cost::Start,
+        Cost::Copy,
+        Cost::Stop,
+        Cost::Timer,
+        Cost::ThreadFile,
+    ];
 
     /// Counts one such operation.
     pub fn count(self) {
@@ -36,6 +44,7 @@ impl Cost {
     pub fn label(self) -> &'static str {
         match self {
             Cost::Start => "starts",
+            Cost::Copy => "copies",
             Cost::Stop => "ptrace stops",
             Cost::Timer => "expired timers",
             Cost::ThreadFile => "thread files read",

@@ -275,6 +275,7 @@ mod linux {
     /// the second byte. Fails with `ESRCH` if the tracee has ended instead, and leaves the report of
     /// that end to [`wait_for_tracee`].
     pub(crate) fn wait_for_stop(tid: Pid) -> nix::Result<i32> {
+        crate::Cost::Stop.count();
         let options = libc::WEXITED | libc::WSTOPPED | libc::WNOWAIT | libc::__WALL;
         loop {
             // SAFETY: `siginfo_t` consists of integers, for which zeros are valid, and `info`
