@@ -1,0 +1,97 @@
+"""Checks commands that Rowlock copies instead of starting them again, and their monotonic clock."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+from test_confinement import forbid_user_namespaces, has_overlay  # noqa: F401
+
+from rowlock import find_binary
+
+pytestmark = pytest.mark.skipif(
+    "ROWLOCK_UNCONFINED" in os.environ, reason="programs are not confined"
+)
+
+# The program speaks just enough of PostgreSQL's protocol, since a driver takes long to import.
+PROGRAM = """
+import os, socket, struct, time
+
+def request(kind, body):
+    server.sendall(kind + struct.pack("!i", len(body) + 4) + body)
+    reply = b""
+    while not reply.endswith(b"Z\\0\\0\\0\\5I"):
+        reply += server.recv(4096)
+
+with open("state") as state:
+    server = socket.create_connection(("127.0.0.1", int(os.environ["PGPORT"])))
+    request(b"", b"\\0\\3\\0\\0user\\0postgres\\0\\0")
+    assert state.read() == "initial"
+# Each number that this returns needs another run.
+request(b"Q", b"UPDATE counter SET n = n + 1 RETURNING n\\0")
+"""
+
+
+def check(directory, code, before_start=None):
+    """Requires that the program holds if `code` is appended. Returns the counts of `--timings`."""
+    (directory / "program.py").write_text(PROGRAM + code)
+    (directory / "state").write_text("initial")
+    (directory / "schema.sql").write_text(
+        "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
+    )
+    options = ["--setup=schema.sql", "--at-end=SELECT n FROM counter WHERE n <> 3", "--count=3"]
+    options += ["--delays=0", "--timings", "--real-server=never"]
+    result = subprocess.run(
+        [find_binary(), "run", *options, "--", sys.executable, "program.py"],
+        cwd=directory,
+        preexec_fn=before_start,
+        capture_output=True,
+        text=True,
+    )
+    assert result.returncode == 0 and " holds " in result.stdout, result.stdout + result.stderr
+    costs = result.stderr.partition("cost of programs:")[2]
+    return {name: int(count) for name, count in re.findall(r"(\w[\w ]*) (\d+)", costs)}
+
+
+def test_a_copy_changes_a_file_that_its_template_has_open(tmp_path, has_overlay):  # noqa: F811
+    code = "open('state', 'w').write('changed')\nassert open('state').read() == 'changed'"
+    costs = check(tmp_path, code, None if has_overlay else forbid_user_namespaces)
+    assert costs["copies"] == 1
+    assert (tmp_path / "state").read_text() == "initial"
+
+
+def test_the_monotonic_clock_is_virtual_and_needs_no_stop(tmp_path):
+    code = """
+start = time.monotonic()
+for _ in range(40):
+    readings = [time.monotonic_ns() for _ in range(500)]
+    assert readings == sorted(set(readings))
+    time.sleep(1)
+assert round(time.monotonic() - start) == 40
+"""
+    costs = check(tmp_path, code)
+    assert costs["copies"] > 1
+    assert costs["ptrace stops"] < 40 * 500
+
+
+def test_a_program_cannot_truncate_its_clock_page(tmp_path):
+    code = """
+[page] = [line.split()[-1] for line in open("/proc/self/maps") if "/clock-" in line]
+try:
+    os.truncate(page, 0)
+except PermissionError:
+    time.monotonic()
+"""
+    check(tmp_path, code)
+
+
+@pytest.mark.long
+def test_a_busy_wait_reaches_its_deadline(tmp_path):
+    code = """
+deadline = time.monotonic() + 0.2
+while time.monotonic() < deadline:
+    pass
+assert time.monotonic() < deadline + 0.001
+"""
+    assert check(tmp_path, code)["copies"] > 1
