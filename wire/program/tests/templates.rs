@@ -134,6 +134,11 @@ fn each_copy_has_the_state_of_a_new_start() {
             None,
         ),
         ("select(undef, undef, undef, 0.002)", &clock, None),
+        (
+            &format!("$group = syscall({})", libc::SYS_getpgrp),
+            "kill('CONT', -$group)",
+            Some("1"),
+        ),
         ("alarm 100; system 'true'", "alarm 0", Some("100")),
         ("$SIG{USR1} = sub { $got++ }", &signal_thread, Some("1")),
         (

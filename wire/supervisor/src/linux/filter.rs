@@ -44,11 +44,12 @@ const TIMERS: [i64; 8] = [
     libc::SYS_timerfd_gettime,
 ];
 
-const IDENTITY: [i64; 5] = [
+const IDENTITY: [i64; 6] = [
     libc::SYS_getrandom,
     libc::SYS_read,
     libc::SYS_getpid,
     libc::SYS_getppid,
+    libc::SYS_getpgrp,
     libc::SYS_waitid,
 ];
 

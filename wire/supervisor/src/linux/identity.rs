@@ -102,7 +102,9 @@ impl State {
                 }
                 result
             }
-            libc::SYS_wait4 | libc::SYS_getpgid | libc::SYS_getsid => self.virtual_pid(result),
+            libc::SYS_wait4 | libc::SYS_getpgrp | libc::SYS_getpgid | libc::SYS_getsid => {
+                self.virtual_pid(result)
+            }
             _ => result,
         }
     }

@@ -544,6 +544,7 @@ impl State {
             libc::SYS_read => self.read_device(call),
             libc::SYS_getpid => Ok(Answer::Return(self.virtual_pid(process.as_raw().into()))),
             libc::SYS_getppid => Ok(Answer::Return(self.parent_pid(call))),
+            libc::SYS_getpgrp => Ok(Answer::Change(*call, OnExit::TranslatePid)),
             libc::SYS_waitid => Ok(self.translate_pids(call)),
             number if TAKES_PID.contains(&number) => Ok(self.translate_pids(call)),
             number if UNAVAILABLE.contains(&number) => Err(Errno::ENOSYS),
