@@ -24,6 +24,7 @@ def request(kind, body):
     while not reply.endswith(b"Z\\0\\0\\0\\5I"):
         reply += server.recv(4096)
 
+real_id = os.readlink("/proc/self")
 with open("state") as state:
     server = socket.create_connection(("127.0.0.1", int(os.environ["PGPORT"])))
     request(b"", b"\\0\\3\\0\\0user\\0postgres\\0\\0")
@@ -59,6 +60,10 @@ def test_a_copy_changes_a_file_that_its_template_has_open(tmp_path, has_overlay)
     costs = check(tmp_path, code, None if has_overlay else forbid_user_namespaces)
     assert costs["copies"] == 1
     assert (tmp_path / "state").read_text() == "initial"
+
+
+def test_a_program_that_behaves_differently_as_a_copy_is_started_instead(tmp_path):
+    assert check(tmp_path, "assert os.readlink('/proc/self') == real_id")["copies"] == 1
 
 
 def test_the_monotonic_clock_is_virtual_and_needs_no_stop(tmp_path):

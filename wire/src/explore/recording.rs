@@ -624,13 +624,7 @@ impl Recording {
     ) -> Result<(Step, [Run; 2]), Stop> {
         self.limits.check()?;
         self.companion = self.next_companion();
-        if node == ROOT {
-            self.runs += 2;
-            let (mut pair, behaviors) = self.start_pair(time, sharing)?;
-            return Ok((compare(&mut pair, behaviors)?, pair));
-        }
-        let path = &self.path_to(node)[1..];
-        self.check_progress(path)?;
+        self.check_progress(&self.path_to(node)[1..])?;
         let position = self.suspended_at(node, time, sharing);
         let suspended = position.and_then(|at| self.suspended.remove(at));
         // If a suspended run cannot continue, as after a real timeout, the pair is replaced. Whether
@@ -638,12 +632,45 @@ impl Recording {
         self.runs += if suspended.is_none() { 2 } else { 0 };
         let usable =
             suspended.and_then(|(_, mut pair)| pair.iter_mut().all(Run::resume).then_some(pair));
-        let mut pair = match usable {
-            Some(pair) => {
-                self.companion = self.nodes[node].companion;
-                pair
+        if usable.is_some() {
+            self.companion = self.nodes[node].companion;
+        }
+        let was_refuted = self.is_sharing_refuted.get();
+        let recorded = self.run_step(usable, node, input, time, sharing);
+        if !(matches!(recorded, Err(Stop::Differs(..))) && self.templates.are_in_use()) {
+            return recorded;
+        }
+
+        // A program can notice that it is a copy, for example by its CPU time. So only real starts
+        // show that two runs differ. If those agree, the program is no longer copied.
+        self.is_sharing_refuted.set(was_refuted);
+        let templates = std::mem::replace(&mut self.templates, Templates::disabled());
+        let recorded = self.run_step(None, node, input, time, sharing);
+        if recorded.is_ok() {
+            self.suspended.clear();
+        } else {
+            self.templates = templates;
+        }
+        recorded
+    }
+
+    /// Does the work of [`record`](Self::record) with a `pair` that waits at `node`, or else with two
+    /// new runs.
+    fn run_step(
+        &self,
+        pair: Option<[Run; 2]>,
+        node: NodeId,
+        input: &Input,
+        time: i64,
+        sharing: Sharing,
+    ) -> Result<(Step, [Run; 2]), Stop> {
+        let mut pair = match pair {
+            Some(pair) => pair,
+            None if node == ROOT => {
+                let (mut pair, behaviors) = self.start_pair(time, sharing)?;
+                return Ok((compare(&mut pair, behaviors)?, pair));
             }
-            None => self.repeat(path, sharing)?,
+            None => self.repeat(&self.path_to(node)[1..], sharing)?,
         };
         let behaviors = self.advance(&mut pair, input, time)?;
         Ok((compare(&mut pair, behaviors)?, pair))

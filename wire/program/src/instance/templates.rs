@@ -106,6 +106,13 @@ impl Drop for Lease {
 }
 
 impl Templates {
+    /// Returns a value with which every run is a real start.
+    pub fn disabled() -> Templates {
+        let templates = Templates::default();
+        lock(&templates.0).close();
+        templates
+    }
+
     /// Starts a run of `program` with private files, as [`Program::start_driven`] does. All calls
     /// must pass the same program, with or without its stack logger.
     ///
