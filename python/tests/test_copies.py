@@ -23,6 +23,7 @@ def request(kind, body):
     reply = b""
     while not reply.endswith(b"Z\\0\\0\\0\\5I"):
         reply += server.recv(4096)
+    return reply
 
 real_id = os.readlink("/proc/self")
 with open("state") as state:
@@ -30,7 +31,7 @@ with open("state") as state:
     request(b"", b"\\0\\3\\0\\0user\\0postgres\\0\\0")
     assert state.read() == "initial"
 # Each number that this returns needs another run.
-request(b"Q", b"UPDATE counter SET n = n + 1 RETURNING n\\0")
+reply = request(b"Q", b"UPDATE counter SET n = n + 1 RETURNING n\\0")
 """
 
 
@@ -64,6 +65,17 @@ def test_a_copy_changes_a_file_that_its_template_has_open(tmp_path, has_overlay)
 
 def test_a_program_that_behaves_differently_as_a_copy_is_started_instead(tmp_path):
     assert check(tmp_path, "assert os.readlink('/proc/self') == real_id")["copies"] == 1
+
+
+def test_a_failure_that_only_copies_have_is_no_violation(tmp_path):
+    # Sending the process ID gives both runs of a pair the instance's own seed. They are copies by
+    # the time that the search lets the first instance update the counter last.
+    code = r"""
+request(b"Q", b"SELECT %d\0" % os.getpid())
+if os.getpid() == 5_000_100 and b"\0\0\0\x013C" in reply:
+    assert os.readlink("/proc/self") == real_id
+"""
+    assert check(tmp_path, code)["copies"] > 1
 
 
 def test_the_monotonic_clock_is_virtual_and_needs_no_stop(tmp_path):

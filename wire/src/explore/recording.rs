@@ -237,6 +237,8 @@ pub(super) struct Recording {
     pub(super) name: String,
     program: Program,
     templates: Templates,
+    /// The output of each distinct failure that real starts of the program have been tried for.
+    failure_outputs: BTreeSet<String>,
     greeting: Greeting,
     pub(super) limits: ProgramLimits,
     pub(super) exchanges: Exchanges,
@@ -311,6 +313,7 @@ impl Recording {
             name: name.to_owned(),
             program,
             templates: Templates::default(),
+            failure_outputs: BTreeSet::new(),
             greeting,
             limits,
             exchanges: Exchanges::default(),
@@ -637,16 +640,25 @@ impl Recording {
         }
         let was_refuted = self.is_sharing_refuted.get();
         let recorded = self.run_step(usable, node, input, time, sharing);
-        if !(matches!(recorded, Err(Stop::Differs(..))) && self.templates.are_in_use()) {
+        let is_doubtful = match &recorded {
+            Ok((Step { behavior, .. }, _)) => {
+                behavior.has_failed() && self.failure_outputs.insert(behavior.output.clone())
+            }
+            Err(stop) => matches!(stop, Stop::Differs(..)),
+        };
+        if !is_doubtful || !self.templates.have_been_used() {
             return recorded;
         }
 
         // A program can notice that it is a copy, for example by its CPU time. So only real starts
-        // show that two runs differ. If those agree, the program is no longer copied.
+        // show that it fails or that its runs differ. If they do not, it is no longer copied.
         self.is_sharing_refuted.set(was_refuted);
         let templates = std::mem::replace(&mut self.templates, Templates::disabled());
         let recorded = self.run_step(None, node, input, time, sharing);
-        if recorded.is_ok() {
+        if recorded
+            .as_ref()
+            .is_ok_and(|(step, _)| !step.behavior.has_failed())
+        {
             self.suspended.clear();
         } else {
             self.templates = templates;

@@ -18,7 +18,8 @@ use crate::idle_signal::IdleSignal;
 use crate::service::Relay;
 use crate::{Files, Kind, Program, ProgramError, StackLogging, is_confined};
 
-/// The number of templates that are kept for one program. Each takes as much memory as a run.
+/// The number of templates that are kept for one program. Each takes as much memory as a run. A
+/// long search alternates among nine seeds, so this suffices for two starting times.
 const TEMPLATES_MAX: usize = 20;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -36,8 +37,9 @@ struct Pool {
     templates: VecDeque<Arc<Template>>,
     /// The seeds and times with which the program has been started.
     known: HashSet<Environment>,
-    /// Whether the program is no longer copied, because a copy has failed or has changed a file.
+    /// Whether the program is no longer copied, for example because a copy has changed a file.
     is_closed: bool,
+    has_copied: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +50,7 @@ struct Template {
     is_busy: AtomicBool,
 }
 
-/// How an instance has come into being.
+/// Whether an instance was started or copied.
 #[derive(Debug)]
 pub(super) enum Origin {
     Started,
@@ -153,6 +155,11 @@ impl Templates {
         program.start_driven(environment, allows_network, &files)
     }
 
+    /// Returns whether any run has been a copy. Such a run can outlast the end of copying.
+    pub fn have_been_used(&self) -> bool {
+        lock(&self.0).has_copied
+    }
+
     /// Returns whether runs of the program are being copied.
     pub fn are_in_use(&self) -> bool {
         !lock(&self.0).templates.is_empty()
@@ -200,6 +207,7 @@ impl Pool {
 
     /// Adds a template as the most recently used one.
     fn keep(&mut self, template: Arc<Template>) {
+        self.has_copied = true;
         self.templates.extend((!self.is_closed).then_some(template));
         if self.templates.len() > TEMPLATES_MAX {
             self.templates.pop_front();
