@@ -207,9 +207,13 @@ pub(crate) struct CheckOptions {
         help_heading = "Random search"
     )]
     pub(crate) seed: Option<Seeds>,
-    /// Repeat only a part of a check of workers that never exit. Such a check consists of episodes,
-    /// each of which adds a few jobs and lets the workers run. Every 20 episodes form a series, for
-    /// which the workers are started anew. The report of a bug gives the number of its series
+    /// Amount of work that a check of programs may do, in steps, or `unlimited`. A step is one reply
+    /// or timer that a program gets. If the budget does not cover all orders of statements, the
+    /// result says what was checked [default: 20000, which takes about half a minute]
+    #[arg(long, value_name = "STEPS")]
+    pub(crate) budget: Option<rowlock_pipeline::Budget>,
+    /// Repeat only the random runs in which a bug of a program was found. The report of that bug
+    /// gives the whole command
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
     pub(crate) only_series: Option<u32>,
     /// Try N random orders of the statements instead of all orders. Use this if a complete search

@@ -106,6 +106,7 @@ impl Check {
             programs,
             program_seed: seed,
             live_seed: given_seed,
+            budget: args.budget,
             series: args.only_series,
             allow_programs,
             debugging: rowlock_pipeline::run::Debugging::from_environment(),

@@ -138,8 +138,7 @@ impl Threads {
 
     /// Calls `work` on as many new threads as there are cores for, and `supervise` periodically on this
     /// one until they have returned.
-    #[doc(hidden)]
-    pub fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
+    fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
         let (sender, returned) = mpsc::channel();
         thread::scope(|scope| {
             // The first thread uses the core of the caller, which only waits.

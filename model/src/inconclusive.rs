@@ -25,14 +25,10 @@ pub enum IncompleteReason {
     /// Some runs of an external program could not be followed to their end, or the program never
     /// did its work, as described.
     Program(String),
-    /// The [live mode](crate::live) ran all its episodes (random batches of jobs and faults), and
-    /// none violated a property. That is only a sample of the possible runs.
-    Episodes {
-        /// The number of episodes.
-        count: u64,
-        /// The random seed from which the episodes were generated.
-        seed: u64,
-    },
+    /// A check of programs has found no violation, but has covered only some of the runs. The check
+    /// passes, and its [table](crate::fault::FaultTable) says what was covered. The string is the
+    /// headline of the result, such as `no violation in 40 episodes`.
+    NoViolation(String),
     /// The built-in check `can finish` was neither proved nor refuted, because in some runs,
     /// processes keep sleeping or waiting however much time passes.
     Undecided,
@@ -90,14 +86,10 @@ impl IncompleteReason {
 impl fmt::Display for IncompleteReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            IncompleteReason::Stopped(text) | IncompleteReason::Program(text) => f.write_str(text),
+            IncompleteReason::Stopped(text) | IncompleteReason::Program(text) | IncompleteReason::NoViolation(text) => f.write_str(text),
             IncompleteReason::At { cause, stage } => {
                 write!(f, "{cause}")?;
                 stage.write_clause(f)
-            }
-            IncompleteReason::Episodes { count, seed } => {
-                let episodes = crate::scope::counted(*count, "episode", "episodes");
-                write!(f, "no violation in {episodes} (seed {seed})")
             }
             IncompleteReason::Undecided => f.write_str(
                 "`can finish` is undecided: in some runs, processes keep sleeping or waiting \

@@ -17,6 +17,8 @@ use crate::verdict::{Exploration, Verdict};
 #[serde(rename_all = "kebab-case")]
 pub enum LeftoverKind {
     /// The search has used up its time or its runs, or the user has interrupted it.
+    Limit,
+    /// The search has used up its share of the check's [budget](crate::work).
     Budget,
     /// A program keeps sleeping and waking up instead of exiting, as a worker that polls does.
     Wakeups,
@@ -34,6 +36,11 @@ pub enum LeftoverKind {
     Unexercised,
     /// A worker was told that it is idle, and has shut down before its later polls.
     IdleStop,
+    /// A worker that keeps polling was followed only for this many wake-ups.
+    LaterWakeups(u32),
+    /// All workers had stopped or crashed while a job was unfinished. In production they would be
+    /// started again, so the job need not be lost.
+    UnfinishedJob,
     /// The timers of a program were not followed to their end, or not one by one. For example, an
     /// HTTP server was stopped after its last response, although it had a periodic timer.
     Timers,
@@ -59,28 +66,29 @@ enum StatedIn {
 impl LeftoverKind {
     fn stated_in(self) -> StatedIn {
         match self {
-            LeftoverKind::Budget
+            LeftoverKind::Limit
+            | LeftoverKind::Budget
             | LeftoverKind::Wakeups
             | LeftoverKind::Endless
             | LeftoverKind::Nondeterministic
             | LeftoverKind::Unreproduced
             | LeftoverKind::Uncontrolled
             | LeftoverKind::Unexercised => StatedIn::Verdict,
-            LeftoverKind::IdleStop | LeftoverKind::Timers => StatedIn::Scope,
+            LeftoverKind::IdleStop
+            | LeftoverKind::LaterWakeups(_)
+            | LeftoverKind::UnfinishedJob
+            | LeftoverKind::Timers => StatedIn::Scope,
             LeftoverKind::AfterTimeout | LeftoverKind::Pauses => StatedIn::Note,
         }
     }
 }
 
 /// Some runs that a search has left out, with an explanation for the user. Decisions depend on
-/// [`kind`](Self::kind) and [`worker`](Self::worker), and never on the explanation.
+/// [`kind`](Self::kind), and never on the explanation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftover {
     /// Why the runs were left out.
     pub kind: LeftoverKind,
-    /// The name of the program whose runs were left out, if that program behaves like a worker,
-    /// which waits for more work instead of exiting.
-    pub worker: Option<String>,
     text: String,
     stage: Option<SearchStage>,
     notes: Vec<Note>,
@@ -94,7 +102,6 @@ impl Leftover {
         let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
         let leftover = Leftover {
             kind,
-            worker: None,
             text: first.to_owned(),
             stage: None,
             notes: Vec::new(),
@@ -107,6 +114,24 @@ impl Leftover {
     pub fn idle_stop() -> Leftover {
         let clause = "workers stop when idle, so no later polls or retries";
         Leftover::new(LeftoverKind::IdleStop, clause)
+    }
+
+    /// Creates the leftover of a search that has used up its [allowance](crate::work::Allowance).
+    pub fn budget() -> Leftover {
+        Leftover::new(LeftoverKind::Budget, "the budget has run out")
+    }
+
+    /// Creates the leftover of a search that has followed a worker only for `count` wake-ups.
+    pub fn later_wakeups(count: u32) -> Leftover {
+        let wakeups = crate::scope::counted(count, "wake-up", "wake-ups");
+        let clause = format!("each worker followed for up to {wakeups}");
+        Leftover::new(LeftoverKind::LaterWakeups(count), &clause)
+    }
+
+    /// Creates the leftover of a search in which a run has ended with an unfinished job.
+    pub fn unfinished_job() -> Leftover {
+        let clause = "stopped workers not started again for an unfinished job";
+        Leftover::new(LeftoverKind::UnfinishedJob, clause)
     }
 
     /// Adds a note with advice for each line of `text`.
@@ -142,7 +167,9 @@ impl Leftover {
         }
         let text = self.text.clone();
         let reason = match self.kind {
-            LeftoverKind::Budget | LeftoverKind::Unreproduced => IncompleteReason::Stopped(text),
+            LeftoverKind::Limit | LeftoverKind::Budget | LeftoverKind::Unreproduced => {
+                IncompleteReason::Stopped(text)
+            }
             _ => IncompleteReason::Program(text),
         };
         Some(match self.stage.clone() {
@@ -225,7 +252,7 @@ mod tests {
         let leftovers = [
             Leftover::new(LeftoverKind::Pauses, "some pauses"),
             hang().at(SearchStage::AfterRuns(3)),
-            Leftover::new(LeftoverKind::Budget, "time limit"),
+            Leftover::new(LeftoverKind::Limit, "time limit"),
         ];
         for verdict in [
             Verdict::Holds,
@@ -269,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn a_spent_budget_is_a_limit_and_no_fault_of_the_program() {
-        let spent = Leftover::new(LeftoverKind::Budget, "time limit");
+    fn a_limit_is_no_fault_of_the_program() {
+        let spent = Leftover::new(LeftoverKind::Limit, "time limit");
         let found = conclude(Verdict::Holds, &[spent]);
         assert_eq!(found.verdict, Verdict::stopped("time limit"));
     }

@@ -17,7 +17,9 @@
 //! * [`leftover`] describes the runs that a search has left out, and weakens its result accordingly.
 //! * [`finding`] tells the violations of one case apart.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
-//! * [`live`] has the terms and the counts of the mode for workers that never exit.
+//! * [`fault`] lists the kinds of faults, and what a check has established under each.
+//! * [`work`] counts the steps of a check of programs against its budget.
+//! * [`live`] has the terms and the counts of the random runs of programs.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
@@ -47,6 +49,7 @@ pub mod comparisons;
 pub mod definition;
 pub mod dialect;
 pub mod error;
+pub mod fault;
 pub mod finding;
 pub mod guarantee;
 pub mod http;
@@ -77,6 +80,7 @@ pub mod table_lock;
 pub mod value;
 pub mod verdict;
 pub mod version;
+pub mod work;
 
 pub use dialect::{Dialect, Isolation};
 pub use error::{DbError, ErrorClass};

@@ -1,10 +1,10 @@
-//! Types for the *live mode*, which checks workers that never exit by running random schedules
-//! instead of all of them.
+//! Types for the *live mode*, the stage of a check that runs programs under random schedules. It
+//! covers what the exhaustive search leaves out, such as the later polls of a worker.
 //!
 //! The workers start once, and handle many jobs under a seeded random scheduler that also injects
 //! faults. An *episode* adds a few jobs, injects at most one fault, and lasts until the jobs are
-//! done. A *series* is a sequence of episodes after one start of the workers. It depends only on
-//! the seed and on its own number, so it can be repeated alone.
+//! done. A *series* is a sequence of episodes after one start of the workers, all with the same kind
+//! of fault. It depends only on the seed, its own number and its budget, so it can be repeated alone.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,14 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::inconclusive::QueryCoverage;
 use crate::scope::{counted, duration_text};
-
-/// The default number of episodes (random batches of jobs and faults) with which a worker that
-/// never exits is checked.
-pub const DEFAULT_EPISODES: u32 = 200;
-
-/// The number of episodes (random batches of jobs and faults) in one series, which is the part of a
-/// check between two fresh starts of the workers. The last series may be shorter.
-pub const SERIES_EPISODES: u32 = 20;
 
 /// The placeholder in the user's statement or command for adding a job. It is replaced by the
 /// number of the job, counted from 1.
@@ -40,6 +32,9 @@ pub struct LiveScope {
     /// all of them. A series is a sequence of episodes (random batches of jobs and faults) after
     /// one start of the workers.
     pub series: Option<u32>,
+    /// The number of [steps](crate::work) that this series was allowed to use, or 0 if the verdict
+    /// covers all series.
+    pub series_steps: u64,
 }
 
 /// Statistics on the jobs, events and injected faults of a check in the [live mode](crate::live).
@@ -48,6 +43,9 @@ pub struct LiveCounts {
     /// The number of episodes (random batches of jobs and faults) that have ended, or have violated
     /// a property.
     pub episodes: u64,
+    /// An estimate of the further [steps](crate::work) that would have been needed to inject each
+    /// kind of fault at every write and event. It is 0 if the budget was large enough.
+    pub missing_steps: u64,
     /// The number of jobs that were enqueued.
     pub jobs: u64,
     /// The number of events and calls to services that show work on a job.
@@ -76,11 +74,6 @@ pub struct LiveCounts {
     pub drops: FaultCount,
     /// The length of the longest pause or slow reply, in milliseconds.
     pub longest_pause_ms: u64,
-    /// A hash of each distinct statement or event at which a fault could have been injected.
-    pub places: BTreeSet<u64>,
-    /// The elements of `places` (the possible injection points) at which a fault was actually
-    /// injected.
-    pub places_hit: BTreeSet<u64>,
     /// The names of the `sometimes` conditions, which must occur in at least one run, that have
     /// occurred so far.
     pub occurred: BTreeSet<String>,
@@ -109,6 +102,7 @@ impl LiveCounts {
     /// the workers.
     pub fn add(&mut self, other: &LiveCounts) {
         self.episodes += other.episodes;
+        self.missing_steps += other.missing_steps;
         self.jobs += other.jobs;
         self.events += other.events;
         self.counted.extend(other.counted.iter().cloned());
@@ -121,8 +115,6 @@ impl LiveCounts {
         self.slow_replies.add(other.slow_replies);
         self.drops.add(other.drops);
         self.longest_pause_ms = self.longest_pause_ms.max(other.longest_pause_ms);
-        self.places.extend(&other.places);
-        self.places_hit.extend(&other.places_hit);
         self.occurred.extend(other.occurred.iter().cloned());
     }
 }
@@ -139,7 +131,7 @@ pub fn rough_duration_text(ms: u64) -> String {
 }
 
 /// Displays the counts on one line, such as `350 jobs, 362 events, 60 crashes, 70 pauses of up to
-/// 1 h; faults injected at 23 of 23 possible points; 88 writes overlapped with another worker`.
+/// 1 h; 88 writes overlapped with another worker`.
 impl fmt::Display for LiveCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [
@@ -162,13 +154,7 @@ impl fmt::Display for LiveCounts {
         }
         write!(
             f,
-            "; faults injected at {} of {}; {} overlapped with another worker",
-            self.places_hit.len(),
-            counted(
-                self.places.len() as u64,
-                "possible point",
-                "possible points"
-            ),
+            "; {} overlapped with another worker",
             counted(self.overlaps, "write", "writes"),
         )
     }
@@ -179,24 +165,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn series_add_up_and_share_their_places() {
-        let series = |place| LiveCounts {
+    fn series_add_up() {
+        let series = LiveCounts {
             jobs: 2,
             pauses: FaultCount {
                 all: 1,
                 during_work: 1,
             },
             longest_pause_ms: 961_234,
-            places: BTreeSet::from([1, 2, 3]),
-            places_hit: BTreeSet::from([place]),
             ..LiveCounts::default()
         };
-        let mut all = series(1);
-        all.add(&series(2));
+        let mut all = series.clone();
+        all.add(&series);
         assert_eq!(
             all.to_string(),
-            "4 jobs, 2 pauses of up to 16 min; faults injected at 2 of 3 possible points; \
-             no writes overlapped with another worker"
+            "4 jobs, 2 pauses of up to 16 min; no writes overlapped with another worker"
         );
     }
 }

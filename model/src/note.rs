@@ -15,8 +15,8 @@ pub struct Note {
     pub kind: NoteKind,
     /// The text before the first setting.
     text: String,
-    /// Each setting, with the text that follows it.
-    settings: Vec<(Setting, String)>,
+    /// Each setting, with its value and the text that follows it.
+    settings: Vec<(Setting, String, String)>,
 }
 
 /// The subject of a [`Note`].
@@ -35,9 +35,10 @@ pub enum NoteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Setting {
-    /// Names `bounds.delays`, which limits how often per run a program is paused or gets its
-    /// replies out of order.
-    DelayBound,
+    /// Recommends a list of faults, such as `delay,crash`, which is the [value](Note::setting_to).
+    Faults,
+    /// Recommends a budget, whose number of steps is the [value](Note::setting_to).
+    Budget,
     /// Names `bounds.max_delay`, the longest time for which a program may be paused.
     MaxDelay,
     /// Recommends setting `bounds.clock` to 1, so that the simulated clock can jump forward once.
@@ -67,7 +68,8 @@ impl Setting {
     /// as "set `may_fail = true`".
     pub fn file_phrase(self) -> &'static str {
         match self {
-            Setting::DelayBound => "`bounds.delays`",
+            Setting::Faults => "set `bounds.faults = \"{value}\"`",
+            Setting::Budget => "set `budget = {value}`",
             Setting::MaxDelay => "`bounds.max_delay`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
             Setting::NoContention => "if this is intended, set `allow_no_contention = true`",
@@ -111,16 +113,23 @@ impl Note {
 
     /// Continues the sentence with the phrase for `setting`, and then with `rest`.
     #[must_use]
-    pub fn setting(mut self, setting: Setting, rest: impl Into<String>) -> Note {
-        self.settings.push((setting, rest.into()));
+    pub fn setting(self, setting: Setting, rest: impl Into<String>) -> Note {
+        self.setting_to(setting, "", rest)
+    }
+
+    /// Like [`setting`](Self::setting), with `value` in place of `{value}` in the phrase.
+    #[must_use]
+    pub fn setting_to(mut self, setting: Setting, value: &str, rest: impl Into<String>) -> Note {
+        self.settings.push((setting, value.to_owned(), rest.into()));
         self
     }
 
     /// Returns the sentence, with each setting spelled by `phrase`.
     pub fn render(&self, phrase: fn(Setting) -> &'static str) -> String {
         let mut text = self.text.clone();
-        for (setting, rest) in &self.settings {
-            text.extend([phrase(*setting), rest]);
+        for (setting, value, rest) in &self.settings {
+            text += &phrase(*setting).replace("{value}", value);
+            text += rest;
         }
         text
     }

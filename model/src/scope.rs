@@ -160,8 +160,8 @@ pub fn duration_text(ms: u64) -> String {
     }
 }
 
-/// Formats a count with the singular or the plural of a noun.
-pub(crate) fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
+/// Formats a count with the singular or the plural of a noun, as in `no jobs`, `1 job` and `2 jobs`.
+pub fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
     match count.into() {
         0 => format!("no {plural}"),
         1 => format!("1 {singular}"),
@@ -250,12 +250,11 @@ impl Scope {
         ];
         let allowed = kinds.into_iter().filter(|(is_allowed, _)| *is_allowed);
         let allowed = Vec::from_iter(allowed.map(|(_, kind)| kind));
-        let mut clauses = vec!["random episodes only".to_owned()];
-        clauses.push(if allowed.is_empty() {
+        let mut clauses = vec![if allowed.is_empty() {
             "no faults".to_owned()
         } else {
             format!("at most one fault per episode ({})", allowed.join(", "))
-        });
+        }];
         clauses.extend(may_pause.then(|| "timers may fire late".to_owned()));
         clauses.push(match bounds.preemptions {
             0 => "atomic statements".to_owned(),
@@ -266,6 +265,7 @@ impl Scope {
         }
         clauses.push("threads of programs not explored".to_owned());
         clauses.push("default plans only".to_owned());
+        clauses.extend(self.omissions.iter().cloned());
         clauses
     }
 

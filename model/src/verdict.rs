@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fault::FaultTable;
 use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::leftover::Leftover;
@@ -186,6 +187,9 @@ pub struct Counts {
     /// The number of times that an external program was started.
     #[serde(default)]
     pub program_runs: u64,
+    /// The number of [steps](crate::work) of its budget that a check of programs has used.
+    #[serde(default)]
+    pub steps: u64,
     /// The number of schedules run in random mode.
     pub executions: u64,
     /// The number of transitions in which a statement blocked on another session.
@@ -308,14 +312,14 @@ impl Verdict {
         Verdict::Incomplete(IncompleteReason::Stopped(description.into()))
     }
 
-    /// Returns whether the verdict is `incomplete` only because the search has run a random sample
-    /// of schedules, none of which had a violation. That is the best possible result of a random
-    /// search, including the check of workers that never exit.
+    /// Returns whether the verdict is `incomplete` only because the search has run a sample of the
+    /// schedules, none of which had a violation. That is the best possible result of a random
+    /// search, and of a check whose programs have more runs than its budget covers.
     pub fn is_clean_sample(&self) -> bool {
         matches!(
             self,
             Verdict::Incomplete(
-                IncompleteReason::Sampled { .. } | IncompleteReason::Episodes { .. }
+                IncompleteReason::Sampled { .. } | IncompleteReason::NoViolation(_)
             )
         )
     }
@@ -377,7 +381,7 @@ impl fmt::Display for Verdict {
                 None => f.write_str("review"),
             },
             Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
-            Verdict::Incomplete(reason @ IncompleteReason::Episodes { .. }) => reason.fmt(f),
+            Verdict::Incomplete(reason @ IncompleteReason::NoViolation(_)) => reason.fmt(f),
             Verdict::Incomplete(reason) => write!(f, "incomplete: {reason}"),
             Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),
         }
@@ -441,6 +445,10 @@ pub struct Exploration {
     pub plans: PlanCoverage,
     /// Everything that the verdict depends on besides the program, including the bounds.
     pub scope: Scope,
+    /// What a check of programs has established under each kind of fault. It has no rows if the
+    /// verdict and the scope say everything.
+    #[serde(default)]
+    pub faults: FaultTable,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
     pub notes: Vec<Note>,
     /// What the search has left out. The verdict, the scope and the notes already
@@ -465,6 +473,7 @@ impl Exploration {
             bounds: scope.bounds.clone(),
             counts: Counts::default(),
             scope,
+            faults: FaultTable::default(),
             notes: Vec::new(),
             leftovers: Vec::new(),
             plans: PlanCoverage::default(),

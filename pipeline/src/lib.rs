@@ -7,6 +7,7 @@ mod backend;
 pub mod baseline;
 mod database;
 mod failure;
+mod fault_table;
 mod fixes;
 mod html;
 pub mod input;
@@ -34,6 +35,7 @@ pub use rowlock_embedded::{
     Bounds, DatabaseName, Dialect, Granularity, Guarantee, Isolation, Limits, PlanMode, Progress,
     Random, Reductions, ServerVersion, Threads, Verdict,
 };
+pub use rowlock_model::work::Budget;
 
 /// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.
 pub mod report {

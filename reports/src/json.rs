@@ -319,8 +319,6 @@ struct LiveObject {
     drops: u64,
     longest_pause_ms: u64,
     overlaps: u64,
-    places: usize,
-    places_hit: usize,
 }
 
 impl LiveObject {
@@ -339,8 +337,6 @@ impl LiveObject {
             drops: counts.drops.all,
             longest_pause_ms: counts.longest_pause_ms,
             overlaps: counts.overlaps,
-            places: counts.places.len(),
-            places_hit: counts.places_hit.len(),
         })
     }
 }
@@ -365,7 +361,7 @@ pub fn case(result: &CaseResult) -> String {
         Some(Verdict::Violated(v)) => ("violated", Some(v.detail.clone())),
         Some(Verdict::Review(v)) => ("review", Some(v.detail.clone())),
         Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.to_string())),
-        Some(Verdict::Incomplete(IncompleteReason::Episodes { .. })) => ("no-violation", None),
+        Some(Verdict::Incomplete(IncompleteReason::NoViolation(_))) => ("no-violation", None),
         Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.to_string())),
         Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.clone())),
     };

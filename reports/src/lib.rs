@@ -25,6 +25,7 @@ pub mod check;
 pub mod diagnose;
 mod excerpt;
 pub mod explain;
+mod faults;
 mod finding;
 pub mod fixes;
 pub mod frame;

@@ -19,6 +19,8 @@ pub struct EventMonitor {
     when: When,
     test: EventTest,
     labels: Arc<[Arc<str>]>,
+    /// Whether the setup has added job 1.
+    has_first_job: bool,
 }
 
 /// The state of an [`EventMonitor`]. It is equal for runs that the property cannot distinguish.
@@ -58,6 +60,7 @@ impl EventMonitor {
                 when: property.when,
                 test: test.clone(),
                 labels: Arc::clone(&labels),
+                has_first_job: case.live.has_first_job,
             })
         };
         let properties = case.properties.iter().enumerate();
@@ -87,7 +90,11 @@ impl EventMonitor {
 
     /// Returns the initial state.
     pub fn start(&self) -> EventState {
-        EventState::default()
+        let mut state = EventState::default();
+        if self.has_first_job {
+            self.expect_job(&mut state, "1");
+        }
+        state
     }
 
     /// Records an event from the process with index `process`. `rows` is the result of the
@@ -100,7 +107,9 @@ impl EventMonitor {
         rows: Option<&[Row]>,
     ) -> MonitorResult {
         debug_assert_eq!(event.property, self.property);
-        if rows.is_some_and(<[Row]>::is_empty) || self.names_no_job(event) {
+        if rows.is_some_and(<[Row]>::is_empty)
+            || (self.is_per_job() && self.job_of(event).is_none())
+        {
             return MonitorResult::Ok;
         }
         if event.ends {
@@ -150,19 +159,17 @@ impl EventMonitor {
         }
     }
 
-    /// Returns whether an event has a word where the pattern has `{n}`, but not with a number.
-    fn names_no_job(&self, event: &PropertyEvent) -> bool {
-        let word = self.job_word();
-        let (Some((start, end)), Some(Value::Text(own))) = (
-            word.and_then(|word| word.split_once(JOB_PLACEHOLDER)),
-            &event.per,
-        ) else {
-            return false;
-        };
-        let number = own
-            .strip_prefix(start)
-            .and_then(|rest| rest.strip_suffix(end));
-        number.is_none_or(|number| number.parse::<u32>().is_err())
+    /// Returns the number that an event has where the pattern has `{n}`.
+    fn job_of(&self, event: &PropertyEvent) -> Option<u32> {
+        let (start, end) = self.job_word()?.split_once(JOB_PLACEHOLDER)?;
+        let word = event.per.as_ref()?.as_str()?;
+        word.strip_prefix(start)?.strip_suffix(end)?.parse().ok()
+    }
+
+    /// Returns the number of the job that an event names, if the property allows a job to be repeated
+    /// after a fault. The monitor does not see faults, so its caller must excuse such a violation.
+    pub fn excusable_job(&self, event: &PropertyEvent) -> Option<u32> {
+        self.job_of(event).filter(|_| self.test.excuses_faults)
     }
 
     /// Removes a process from the critical section, for example because it finished or crashed.

@@ -71,6 +71,9 @@ pub fn rewriting_explorer(
     if case.has_default_clock {
         explorer = explorer.default_clock();
     }
+    if case.live.has_first_job {
+        explorer = explorer.of_lasting_workers();
+    }
     if !case.needs_contention {
         explorer = explorer.allow_no_contention();
     }
@@ -430,10 +433,13 @@ impl MonitorAdapter {
                 Err(error) => return MonitorResult::Failed(error),
             },
         };
-        convert_result(
-            self.monitor
-                .observe(state, process, emitted, rows.as_deref()),
-        )
+        let result = self
+            .monitor
+            .observe(state, process, emitted, rows.as_deref());
+        match (convert_result(result), self.monitor.excusable_job(emitted)) {
+            (MonitorResult::Violated(detail), Some(job)) => MonitorResult::Repeated(job, detail),
+            (result, _) => result,
+        }
     }
 
     /// Passes the events that an HTTP response causes to the monitor.

@@ -60,11 +60,17 @@ pub(crate) struct Args {
     /// that place
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
-    /// Length of a check of workers that never exit, in episodes. An episode adds a few jobs, and
-    /// causes at most one fault, such as a long pause of a worker. It checks that the jobs get
-    /// finished only with --at-end or --at-least-once [default: 200]
-    #[arg(long, value_name = "N", conflicts_with = "request", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workers")]
-    episodes: Option<u32>,
+    /// Event that a worker reports when it has handled a job, with the letter n in curly braces in
+    /// place of the job's number. Rowlock then checks that no job is lost and that only a fault
+    /// repeats one, and shows the result for each kind of fault. A worker reports an event by
+    /// writing a line to the file that ROWLOCK_EVENT_FILE names
+    #[arg(
+        long,
+        value_name = "PATTERN",
+        conflicts_with = "request",
+        help_heading = "Workers"
+    )]
+    handled: Option<String>,
     /// Query that finds bad data, and so must never return a row. It is run on the committed data
     /// after every step (repeatable)
     #[arg(long, value_name = "SQL")]
@@ -101,23 +107,13 @@ pub(crate) struct Args {
     /// and PostgreSQL. All instances then share N server connections
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u8).range(0..=8))]
     pooler: u8,
-    /// Maximum number of instances that crash in one run
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    crashes: u8,
-    /// Maximum number of sessions that the server terminates in one run, as with
-    /// `pg_terminate_backend` or a failover. The program keeps running
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    kills: u8,
-    /// Maximum number of connections that break during a statement in one run
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    drops: u8,
-    /// Maximum number of delays in one run. Delays find bugs with timeouts and expiring leases. A
-    /// delay is a pause of an instance, as in a long garbage collection; a reply so slow that the
-    /// instance's own timeout fires; or a statement that later statements of the same instance
-    /// overtake [default: 1, and more if the search stays short; on SQLite, 1 if something can
-    /// expire, such as a lease]
-    #[arg(long, value_name = "N")]
-    delays: Option<u8>,
+    /// Faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows
+    /// a reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop`
+    /// breaks a connection during a statement. A `kill` terminates a session on the server. The
+    /// number is the maximum for one run, and is 1 if it is left out [default: delay; with
+    /// --handled, all kinds]
+    #[arg(long, value_name = "LIST")]
+    faults: Option<String>,
     /// Longest time for which a delay may pause an instance. The time is simulated, so the check
     /// does not wait for it
     #[arg(long, value_name = "DURATION", default_value = "1h")]
@@ -165,8 +161,8 @@ pub(crate) struct Args {
 
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
-    reject_simulator_options(&args)?;
     let mut program = program_scenario(&args)?;
+    reject_simulator_options(&args, &program.bounds)?;
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
     config.options.origin = Origin::CommandLine;
@@ -191,14 +187,14 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Rejects the options that need the simulator, if `--on` names a real server. SQLite has its own messages.
-fn reject_simulator_options(args: &Args) -> Result<(), Failure> {
+fn reject_simulator_options(args: &Args, bounds: &Bounds) -> Result<(), Failure> {
     if !args.options.on.iter().any(|on| config::is_real_server(on))
         || databases(args) == [Dialect::Sqlite]
     {
         return Ok(());
     }
-    let message = if args.kills > 0 {
-        "--kills is not supported on a real database; it needs --on sim:postgres, sim:mysql or \
+    let message = if bounds.kills > 0 {
+        "the fault `kill` is not supported on a real database; it needs --on sim:postgres, sim:mysql or \
          sim:mariadb"
     } else if args.pooler > 0 {
         "--pooler is not supported on a real database; it needs --on sim:postgres"
@@ -232,9 +228,12 @@ fn databases(args: &Args) -> Vec<Dialect> {
 /// Returns the scenario that the command line describes, without its databases and isolation levels.
 fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
     let properties = properties(args);
-    let guarantees = if properties.is_empty() && args.options.guarantee.is_none() {
+    let faults = Bounds::default().with_faults(args.faults.as_deref().unwrap_or("delay"));
+    let faults = faults.map_err(|error| Failure::Usage(format!("--faults: {error}")))?;
+    let lacks_property = properties.is_empty() && args.handled.is_none();
+    let guarantees = if lacks_property && args.options.guarantee.is_none() {
         Guarantee::DEFAULT.to_vec()
-    } else if properties.is_empty() {
+    } else if lacks_property {
         vec![Guarantee::NoLeak]
     } else {
         Vec::new()
@@ -252,7 +251,8 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         setup_command: args.setup_command.iter().flat_map(shell).collect(),
         enqueue: args.enqueue.clone(),
         enqueue_command: args.enqueue_command.iter().flat_map(shell).collect(),
-        episodes: args.episodes,
+        handled: args.handled.clone(),
+        names_faults: args.faults.is_some(),
         process: process_name(&args.command),
         command: args.command.clone(),
         count: args
@@ -268,12 +268,8 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         single_server: args.single_server,
         pooler: args.pooler,
         bounds: Bounds {
-            crashes: args.crashes.into(),
-            kills: args.kills.into(),
-            drops: args.drops.into(),
-            delays: args.delays.map(u32::from),
             max_delay_ms: duration("--max-delay", &args.max_delay)?.as_millis() as u64,
-            ..Bounds::default()
+            ..faults
         },
         guarantees,
         ignore: args.ignore.clone(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::Row;
+use rowlock_model::fault::FaultKind;
 use rowlock_model::finding::Finding;
 use rowlock_model::scope::duration_text;
 use rowlock_oracle::SerialOutcomes;
@@ -175,8 +176,13 @@ impl<'a> Server<'a> {
                 found.notes.extend([
                     Note::hint("to check what happens when that time passes, raise ")
                         .setting(Setting::MaxDelay, ""),
-                    Note::hint("to assume that it never passes, set ")
-                        .setting(Setting::DelayBound, " to 0"),
+                    Note::hint("to assume that it never passes, ").setting_to(
+                        Setting::Faults,
+                        &bounds
+                            .retaining(|kind| kind != FaultKind::Delay)
+                            .fault_list(),
+                        "",
+                    ),
                 ]);
                 Ok(result)
             }

@@ -16,6 +16,7 @@ use rowlock_explorer::{
 };
 use rowlock_model::Row;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
+use rowlock_model::work::{self, Allowance};
 use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
 use rowlock_real::proxy::Errors;
 use rowlock_reports::real::ConfirmationReport;
@@ -30,6 +31,7 @@ use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt, origin};
 use crate::simulation::live::enqueue_hint;
+use crate::simulation::meter;
 use crate::simulation::next::calls_for_clock_advance;
 use crate::simulation::programs::{Loaded, load as load_programs};
 use crate::{
@@ -269,7 +271,16 @@ impl Backend for Simulator<'_> {
         options.limits = limits.each.clone();
         options.programs.deadline = limits.deadline;
         let runs_max = RUNS.0 + RUNS.1 * found.counts.program_runs;
+        let steps_max = meter::with_overdraft(options.budget(self.context.selected.case));
         Box::new(SimulatorTrials {
+            delays: found
+                .scope
+                .delays
+                .map(|level| level.count)
+                .filter(|count| *count > 1),
+            _allowance: Some(Allowance::part(
+                steps_max.saturating_sub(found.counts.steps),
+            )),
             total_runs: Rc::clone(&self.trial_runs),
             ..SimulatorTrials::new(self.context, options, runs_max)
         })
@@ -375,6 +386,10 @@ struct SimulatorTrials<'a> {
     /// value has already added to it.
     total_runs: Rc<Cell<u64>>,
     counted_runs: u64,
+    /// The number of delays that the violation needs, if that is more than a search has by default.
+    delays: Option<u32>,
+    /// The steps that the search for the violation has left for all trials together.
+    _allowance: Option<Allowance>,
 }
 
 impl<'a> SimulatorTrials<'a> {
@@ -392,6 +407,8 @@ impl<'a> SimulatorTrials<'a> {
             runs_max,
             total_runs: Rc::default(),
             counted_runs: 0,
+            delays: None,
+            _allowance: None,
         }
     }
 
@@ -470,7 +487,9 @@ impl Trials for SimulatorTrials<'_> {
     }
 
     fn is_exhausted(&self) -> bool {
-        self.options.programs.must_stop() || self.seeds.runs() >= self.runs_max
+        self.options.programs.must_stop()
+            || work::is_exhausted()
+            || self.seeds.runs() >= self.runs_max
     }
 
     fn query(&mut self, sql: &str) -> Option<Vec<Row>> {
@@ -489,6 +508,7 @@ impl Trials for SimulatorTrials<'_> {
 
     fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
         let mut trial = trial.clone();
+        trial.case.bounds.delays = trial.case.bounds.delays.or(self.delays);
         loop {
             let errors = Rc::default();
             let explorer = self.explorer(&trial, &errors)?;

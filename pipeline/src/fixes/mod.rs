@@ -28,6 +28,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch, Process};
@@ -115,7 +116,12 @@ impl Checker<'_> {
         let explore = &self.config.explore;
         // For workers that never exit, each candidate would have to repeat all the random episodes,
         // which takes too long.
-        let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
+        let keeps_polling =
+            |leftover: &Leftover| matches!(leftover.kind, LeftoverKind::LaterWakeups(_));
+        let is_live = selected.case.live.has_first_job
+            || report.exploration().is_some_and(|found| {
+                found.scope.live.is_some() || found.leftovers.iter().any(keeps_polling)
+            });
         if is_wanted && is_live {
             report.fixes.get_or_insert_default().is_live = true;
         }

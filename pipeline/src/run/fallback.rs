@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
+use rowlock_model::fault::FaultKind;
 use rowlock_model::scope::{DelayLevel, duration_text};
 use rowlock_model::sql_text::{names_clock, words};
 use rowlock_real::proxy::{Proxy, ProxyError};
@@ -129,10 +130,14 @@ impl Checker<'_> {
         if case.has_default_clock && simulated.is_none() && has_step_with_clock(&case) {
             case.bounds.clock = 1;
         }
-        let omitted_bound = if case.has_default_clock && case.bounds.clock > 0 {
-            Some(Setting::ClockBound)
+        let lead = "on a real server, Rowlock cannot make a lease expire or a timeout fire; if your \
+                    code has neither, ";
+        let advice = if case.has_default_clock && case.bounds.clock > 0 {
+            Some(Note::hint(format!("{lead}set ")).setting(Setting::ClockBound, " to 0"))
         } else {
-            omits_delays.then_some(Setting::DelayBound)
+            let others = case.bounds.retaining(|kind| kind != FaultKind::Delay);
+            omits_delays
+                .then(|| Note::hint(lead).setting_to(Setting::Faults, &others.fault_list(), ""))
         };
         let searched = ServerCase {
             left_out: leave_out(&mut case, omits_delays, self.config),
@@ -155,12 +160,9 @@ impl Checker<'_> {
             let start = Instant::now();
             let mut outcome = backend.search(&options)?.outcome;
             if let CaseOutcome::Done(exploration, notes) = &mut outcome
-                && let Some(bound) = omitted_bound
                 && matches!(exploration.verdict, Verdict::Incomplete(_))
             {
-                let lead = "on a real server, Rowlock cannot make a lease expire or a timeout fire; \
-                            if your code has neither, set ";
-                notes.push(Note::hint(lead).setting(bound, " to 0"));
+                notes.extend(advice);
             }
             if let CaseOutcome::Invalid(problem) | CaseOutcome::Unsupported(problem) = outcome {
                 return Err(Failure::Usage(problem.title));

@@ -20,7 +20,7 @@ use crate::backend::Backend;
 const CONFIRMATION_MAX: Duration = Duration::from_secs(180);
 
 /// The options that select seeds and series, each of which takes a value.
-const SELECTORS: [&str; 2] = ["--seed", "--only-series"];
+const SELECTORS: [&str; 3] = ["--seed", "--only-series", "--budget"];
 
 /// Returns why a real server cannot show a violation, if there is a reason.
 fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
@@ -97,6 +97,7 @@ pub(super) fn repeating_command(
 ) -> String {
     let mut selection = vec![format!("--seed={}", scope.seed)];
     selection.extend(scope.series.map(|series| format!("--only-series={series}")));
+    selection.push(format!("--budget={}", scope.series_steps));
     let named = &selected.named;
     let arguments = match config.origin {
         Origin::CommandLine => with_selection(&config.arguments, &selection),
@@ -132,10 +133,11 @@ mod tests {
     #[test]
     fn the_selection_replaces_that_of_rowlock_but_not_that_of_the_program() {
         let words = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
-        let given = words("-q run --seed 3-6 --only-series=4 --crashes 1 -- worker run --seed 9");
+        let given =
+            words("-q run --seed 3-6 --only-series=4 --faults crash -- worker run --seed 9");
         assert_eq!(
             with_selection(&given, &words("--seed=5 --only-series=2")),
-            words("-q run --seed=5 --only-series=2 --crashes 1 -- worker run --seed 9")
+            words("-q run --seed=5 --only-series=2 --faults crash -- worker run --seed 9")
         );
     }
 }

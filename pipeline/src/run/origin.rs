@@ -23,7 +23,8 @@ pub enum Origin {
 /// options instead of writing a scenario file.
 fn flag_phrase(setting: Setting) -> &'static str {
     match setting {
-        Setting::DelayBound => "`--delays`",
+        Setting::Faults => "pass `--faults {value}`",
+        Setting::Budget => "pass `--budget {value}`",
         Setting::MaxDelay => "`--max-delay`",
         Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
         Setting::MayFail => "add `--may-fail`",
@@ -44,7 +45,8 @@ fn flag_phrase(setting: Setting) -> &'static str {
 /// calls builder methods.
 fn method_phrase(setting: Setting) -> &'static str {
     match setting {
-        Setting::DelayBound => "`.delays(N)`",
+        Setting::Faults => "call `.faults(\"{value}\")`",
+        Setting::Budget => "call `.budget({value})`",
         Setting::MaxDelay => "`.max_delay(DURATION)`",
         Setting::NoContention => "if this is intended, add `.allow_no_contention()`",
         Setting::MayFail => "add `.may_fail()`",
@@ -166,7 +168,7 @@ mod tests {
     }
 
     fn live_pass() -> Exploration {
-        let verdict = Verdict::Incomplete(IncompleteReason::Episodes { count: 20, seed: 1 });
+        let verdict = Verdict::Incomplete(IncompleteReason::NoViolation(String::new()));
         let mut found = Exploration::new(verdict, Scope::default());
         found.scope.live = Some(LiveScope::default());
         found

@@ -97,7 +97,7 @@ impl Checker<'_> {
         searched: ServerCase,
         work: impl FnOnce(&mut Self, &mut dyn Backend) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if selected.case.live.is_requested() {
+        if selected.case.live.enqueue.is_some() {
             let message = if selected.case.has_programs_on_sqlite() {
                 "workers that never exit cannot be checked on SQLite; add the jobs in the setup, and let each worker \
                  exit when it finds no work, or when ROWLOCK_IDLE_FILE tells it that it is idle"

@@ -97,8 +97,12 @@ impl CaseState<'_> {
         self.objection = fallback::describe(&self.attempt);
         // The search may have raised the bound on clock advances by itself. Replays and fixes need
         // the same bound.
-        if let Some(found) = self.exploration() {
+        if let Some(found) = self.attempt.found() {
             self.case.bounds.clock = self.case.bounds.clock.max(found.bounds.clock);
+            // Likewise, they need the job that a search has added to the setup.
+            if found.scope.live.is_none() {
+                self.case = self.case.with_first_job(&self.original.scenario.source);
+            }
         }
     }
 
@@ -113,10 +117,7 @@ impl CaseState<'_> {
 
     /// Returns the result of the search, if the search has reached a verdict.
     pub(super) fn exploration(&self) -> Option<&Exploration> {
-        match &self.attempt.outcome {
-            CaseOutcome::Done(found, _) => Some(found),
-            _ => None,
-        }
+        self.attempt.found()
     }
 }
 

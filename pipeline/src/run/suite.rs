@@ -238,8 +238,8 @@ pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Re
         "--write-schedules does not apply to external programs; use --confirm to replay a \
          counterexample"
     } else if config.random().is_some() && cases().any(Case::has_programs) {
-        "--random does not apply to external programs; use --episodes to run them under a random \
-         scheduler"
+        "--random does not apply to external programs, whose check runs random orders by itself if \
+         --budget does not cover all"
     } else if config.seeds.is_some() && config.random().is_none() && cases().any(has_no_seed) {
         "a range in --seed would repeat the same exhaustive search; add --random N, or give one seed"
     } else {

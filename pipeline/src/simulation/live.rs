@@ -1,25 +1,22 @@
-//! Checks workers that never exit. This is called the *live mode*.
+//! Runs programs through *episodes*, each with a few jobs, a random order and at most one fault. This
+//! stage of a check is called the *live mode*.
 //!
-//! Such workers cannot be searched exhaustively, so they run through random *episodes*, each with a
-//! few jobs and at most one fault. The episodes are divided into *series*. Each series starts the
-//! workers from the initial state and depends only on the seed and on its own number, so the series
-//! can run on any thread and in any order. [`combine`] derives the verdict from their results.
+//! The episodes are divided into [series](super::episodes), each of which starts the programs from the
+//! initial state. [`combine`] derives the verdict from their results.
 
 use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
 use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Worker};
+use rowlock_model::fault::FaultTable;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::leftover::{Leftover, LeftoverKind};
-use rowlock_model::live::{
-    DEFAULT_EPISODES, ENQUEUE, JOB_PLACEHOLDER, LiveCounts, SERIES_EPISODES,
-};
+use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER, LiveCounts};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanMode;
 use rowlock_model::program::Supervision;
 use rowlock_model::scope::Scope;
-use rowlock_model::verdict::{Counts, Exploration, SqlOwner, Verdict};
+use rowlock_model::verdict::{Counts, Exploration, Verdict};
 use rowlock_model::{ErrorClass, Guarantee, Session};
 use rowlock_oracle::PropertyFacts;
 use rowlock_program::Program;
@@ -35,44 +32,19 @@ use super::attempt::{Attempt, Rejected};
 use super::{CaseOutcome, ExploreOptions, programs};
 use crate::database::simulator;
 
-/// The default number of random episodes if the workers have no property to check. Such a check can
-/// find only an unhandled error, so a few episodes are enough.
-const EPISODES_WITHOUT_PROPERTY: u32 = 3;
-
 fn guarantees<'a>(case: &'a Case, options: &'a ExploreOptions) -> impl Iterator<Item = Guarantee> {
     case.guarantees.iter().chain(&options.guarantees).copied()
 }
 
 /// Returns whether a built-in check can be decided without the end of a run.
-fn is_checkable(guarantee: &Guarantee) -> bool {
+pub(super) fn is_checkable(guarantee: &Guarantee) -> bool {
     *guarantee == Guarantee::NoDeadlock || Guarantee::ANOMALIES.contains(guarantee)
 }
 
-fn has_property(case: &Case, options: &ExploreOptions) -> bool {
+/// Returns whether a case has something that episodes can check.
+pub(super) fn has_property(case: &Case, options: &ExploreOptions) -> bool {
     case.properties.iter().any(|p| p.when != When::Sometimes)
         || guarantees(case, options).any(|guarantee| is_checkable(&guarantee))
-}
-
-fn episodes(case: &Case, options: &ExploreOptions) -> u32 {
-    case.live
-        .episodes
-        .unwrap_or(if has_property(case, options) {
-            DEFAULT_EPISODES
-        } else {
-            EPISODES_WITHOUT_PROPERTY
-        })
-}
-
-/// Returns the numbers of the series (batches of random episodes) to run for a case. Their results
-/// are evaluated in this order.
-pub(super) fn series_numbers(
-    case: &Case,
-    options: &ExploreOptions,
-) -> std::ops::RangeInclusive<u32> {
-    match options.series {
-        Some(only) => only..=only,
-        None => 1..=episodes(case, options).div_ceil(SERIES_EPISODES),
-    }
 }
 
 /// Returns whether the result of one series (a batch of random episodes) decides the whole check,
@@ -82,55 +54,13 @@ pub(super) fn is_decisive(attempt: &Attempt) -> bool {
     !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if found.verdict.is_clean_sample())
 }
 
-/// Checks workers that never exit, by running them through random episodes of jobs and faults.
-pub(super) fn check(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    let attempts = super::series::run(scenario, case, is_imported, options, on_progress);
-    combine(case, options, attempts)
-}
-
-/// Amends the result of random episodes that were run because an exhaustive search had `leftover`.
-/// Adds a note that says so, and adds `runs`, the number of program starts in that search, to the
-/// statistics. If a worker kept polling and the episodes have found no violation, another note says
-/// how to get an exhaustive search.
-pub(super) fn after_search(mut attempt: Attempt, leftover: &Leftover, runs: u64) -> Attempt {
-    let CaseOutcome::Done(found, notes) = &mut attempt.outcome else {
-        return attempt;
-    };
-    let name = leftover.worker.as_deref().unwrap_or_default();
-    let cause = match leftover.kind {
-        LeftoverKind::Endless => format!(
-            "in one run of the exhaustive search, `{name}` kept sending requests instead of \
-             stopping when idle"
-        ),
-        LeftoverKind::Nondeterministic => format!("`{name}` is nondeterministic"),
-        _ => format!("`{name}` did not exit within the limits of an exhaustive search"),
-    };
-    let text = format!("{cause}, so it was checked in randomly chosen runs (episodes) instead");
-    notes.insert(0, Note::hint(text));
-    if leftover.kind == LeftoverKind::Wakeups && found.verdict.violation().is_none() {
-        notes.push(Note::hint(
-            "to get an exhaustive search and the verdict `holds`, make the worker exit when a read \
-             of the pipe in ROWLOCK_IDLE_FILE returns, or in a Rust test when `db.idle()` completes",
-        ));
-    }
-    found.notes.clone_from(notes);
-    found.counts.program_runs += runs;
-    attempt
-}
-
 /// Runs series (batches of random episodes) of one case on the current thread. It holds the
 /// simulated server in its state after the setup, from which each series starts.
 pub(super) struct Runner<'a> {
     scenario: &'a Scenario,
     /// The case, without the built-in checks that need the end of a run.
     case: Case,
-    options: &'a ExploreOptions,
+    options: ExploreOptions,
     db: BoxedEngine,
     /// Whether the setup ran under virtual time, so that every check of this case starts from the
     /// same state.
@@ -147,13 +77,14 @@ impl<'a> Runner<'a> {
         scenario: &'a Scenario,
         case: &Case,
         is_imported: bool,
-        options: &'a ExploreOptions,
+        options: &ExploreOptions,
     ) -> Result<Runner<'a>, Box<Attempt>> {
         if let Some(reason) = obstacle(case, options) {
             let verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
             let found = Exploration::new(verdict, Scope::default());
             return Err(Box::new(CaseOutcome::Done(found, Vec::new()).into()));
         }
+        let _uncounted = super::meter::uncounted();
         let repeatable = (!is_imported).then(|| load_repeatably(case, options));
         let repeatable = repeatable.flatten();
         let is_repeatable = repeatable.is_some();
@@ -171,22 +102,22 @@ impl<'a> Runner<'a> {
         Ok(Runner {
             scenario,
             case,
-            options,
+            options: options.clone(),
             db,
             is_repeatable,
         })
     }
 
-    /// Runs the series with this number, counted from 1.
-    pub(super) fn series(&self, number: u32, on_progress: &mut OnProgress<'_>) -> Attempt {
-        self.run_series(number, false, on_progress)
+    /// Runs one series.
+    pub(super) fn series(&self, series: Series, on_progress: &mut OnProgress<'_>) -> Attempt {
+        self.run_series(series, false, on_progress)
     }
 
     /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
     /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
     fn run_series(
         &self,
-        number: u32,
+        series: Series,
         sends_pings: bool,
         on_progress: &mut OnProgress<'_>,
     ) -> Attempt {
@@ -196,19 +127,10 @@ impl<'a> Runner<'a> {
             options,
             ..
         } = self;
-        let earlier = (number - 1).saturating_mul(SERIES_EPISODES);
-        let series = Series {
-            seed: options.seed(case),
-            number,
-            episodes: match episodes(case, options).saturating_sub(earlier) {
-                0 => SERIES_EPISODES,
-                left => left.min(SERIES_EPISODES),
-            },
-        };
         let mut db = self.db.clone();
         let seed = SeriesSeed {
             seed: series.seed,
-            series: number,
+            series: series.number,
             start_micros: db.now_micros(),
         };
         let server = db.protocol().expect("its clock has been started");
@@ -263,20 +185,11 @@ impl<'a> Runner<'a> {
         if workers.iter().any(|(_, runs)| runs.may_have_wrong_ping()) {
             // End the processes of these workers before the next ones start.
             drop(workers);
-            return self.run_series(number, true, on_progress);
+            return self.run_series(series, true, on_progress);
         }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
-            let mut diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
-            let help = "workers that never exit can be checked only on the simulator; a version \
-                        that exits when it finds no job can be checked on a real server";
-            diagnostic.help = Some(help.to_owned());
-            // Unsupported SQL in the setup can be avoided by running the setup on a real server.
-            // The search itself cannot move there, because workers that never exit would keep it
-            // from ending.
-            let rejected = match unsupported.owner {
-                Some(SqlOwner::Setup) => Rejected::Setup,
-                _ => Rejected::Nothing,
-            };
+            let diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
+            let rejected = Rejected::from_owner(unsupported.owner.as_ref());
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         super::complete_scope(&mut found, case);
@@ -300,7 +213,7 @@ impl<'a> Runner<'a> {
 /// Returns why the workers of a case cannot be checked in random episodes: this system has no
 /// virtual time, or a requested built-in check needs a run that ends. Returns `None` if they can be
 /// checked.
-fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
+pub(super) fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
     if !rowlock_program::is_supervision_available()
         && let Some(client) = programs::clients(case, options).next()
     {
@@ -411,8 +324,9 @@ fn command_producer(
 }
 
 /// Combines the results of the series (batches of random episodes), given in order, into the result
-/// of the check. The series after the first [decisive](is_decisive) one, such as one with a
-/// violation, are ignored.
+/// of the check. That is the result of the first [decisive](is_decisive) series, such as one with a
+/// violation, with the table of all. `has_evidence` says whether a search has already shown that the
+/// check is not vacuous.
 ///
 /// # Panics
 /// Panics if there is no series.
@@ -420,40 +334,56 @@ pub(super) fn combine(
     case: &Case,
     options: &ExploreOptions,
     attempts: impl IntoIterator<Item = Attempt>,
+    has_evidence: bool,
 ) -> Attempt {
     let mut counts = Counts::default();
     let mut live = LiveCounts::default();
+    let mut table = FaultTable::default();
     let mut last = None;
     let mut notes = Vec::new();
+    let mut is_decided = false;
     for attempt in attempts {
-        let is_last = is_decisive(&attempt);
-        let CaseOutcome::Done(found, _) = attempt.outcome else {
-            return attempt;
+        let decides = is_decisive(&attempt);
+        let mut found = match attempt.outcome {
+            CaseOutcome::Done(found, _) => found,
+            _ if is_decided => break,
+            _ => return attempt,
         };
         counts.transitions += found.counts.transitions;
         counts.statements += found.counts.statements;
         counts.waits += found.counts.waits;
         counts.program_runs += found.counts.program_runs;
         found.counts.live.iter().for_each(|counts| live.add(counts));
-        notes.retain(|note| !is_last && !found.notes.contains(note));
-        notes.extend(found.notes.iter().cloned());
-        last = Some(found);
-        if is_last {
-            break;
+        // A series that was cut short may have been about to lose a job, so its row must not pass.
+        if !is_decided || !decides || found.verdict.violation().is_some() {
+            table.add(std::mem::take(&mut found.faults));
         }
+        if !is_decided {
+            notes.retain(|note| !decides && !found.notes.contains(note));
+            notes.extend(found.notes.iter().cloned());
+            last = Some(found);
+        }
+        is_decided |= decides;
     }
     let mut found = last.expect("a check has a series");
     if found.verdict.is_clean_sample() {
-        let (verdict, advice) = judge(case, options, &live);
-        found.verdict = verdict;
-        notes.extend(advice);
-        if found.verdict.is_clean_sample() {
-            notes.extend(property_facts(case, &live).notes());
+        let is_shown = has_evidence && has_property(case, options);
+        match vacuity(case, options, &live).filter(|_| !is_shown) {
+            Some((verdict, advice)) => {
+                found.verdict = verdict;
+                notes.extend(advice);
+            }
+            None => {
+                found.verdict = crate::fault_table::pass(&table);
+                notes.extend(property_facts(case, &live).notes());
+            }
         }
     }
+    found.faults = table;
     if found.verdict.violation().is_none() {
         if let Some(scope) = &mut found.scope.live {
             scope.series = options.series;
+            scope.series_steps = 0;
         }
         notes.extend(
             case.live
@@ -499,34 +429,38 @@ fn property_facts(case: &Case, live: &LiveCounts) -> PropertyFacts {
     }
 }
 
-/// Returns the verdict for random episodes that found no violation. It is `vacuous` if they did not
+/// Returns the verdict `vacuous` for random episodes that found no violation if they did not
 /// exercise what they were meant to check, for example because no job was handled. Advice on how to
 /// change that is returned too, if there is any.
-fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, Option<Note>) {
+fn vacuity(
+    case: &Case,
+    options: &ExploreOptions,
+    live: &LiveCounts,
+) -> Option<(Verdict, Option<Note>)> {
     let unexercised = |text: &str| Verdict::Vacuous(VacuousReason::NotExercised(text.to_owned()));
     if !has_property(case, options) {
         let is_program = |process: &&Process| matches!(process.body, Body::External(_));
         let name = case.processes.iter().find(is_program);
         let name = name.map(|process| process.group.to_string());
         let advice = Note::hint("add a property that states what must never happen; for example, ");
-        return (
+        return Some((
             Verdict::Vacuous(VacuousReason::NoSerialEnd(name.unwrap_or_default())),
             Some(advice.setting(Setting::WorkerProperty, "")),
-        );
+        ));
     }
     let mut properties = case.properties.iter();
     if let Some(missed) =
         properties.find(|p| p.when == When::Sometimes && !live.occurred.contains(&*p.name))
     {
         let reason = VacuousReason::NeverHappened(missed.name.to_string());
-        return (Verdict::Vacuous(reason), None);
+        return Some((Verdict::Vacuous(reason), None));
     }
     let how_to_report = "a program reports an event by writing a line to the file descriptor in \
                          ROWLOCK_EVENT_FD, and a Rust closure by calling `rowlock::report`";
     let mut counting = case.properties.iter().filter(|p| p.counts_events());
     if let Some(unmatched) = counting.find(|p| !live.counted.contains(&*p.name)) {
         let reason = format!("no worker reported an event for `{}`", unmatched.name);
-        return (unexercised(&reason), Some(Note::hint(how_to_report)));
+        return Some((unexercised(&reason), Some(Note::hint(how_to_report))));
     }
     if live.events == 0
         && live.completions == 0
@@ -539,26 +473,14 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
              with a query that returns the unfinished jobs; {how_to_report}"
         );
         let verdict = unexercised("nothing shows that a job was handled");
-        return (verdict, Some(Note::hint(advice)));
+        return Some((verdict, Some(Note::hint(advice))));
     }
     if let Some(reason) = property_facts(case, live).vacuity() {
-        return (Verdict::Vacuous(reason), None);
+        return Some((Verdict::Vacuous(reason), None));
     }
-    let bounds = &case.bounds;
-    let reason = if case.needs_contention && case.processes.len() > 1 && live.overlaps == 0 {
-        "no worker changed rows while another was running a statement"
-    } else if bounds.crashes > 0 && live.crashes.during_work == 0 {
-        "no worker crashed during a job"
-    } else if bounds.drops + bounds.kills > 0 && live.drops.during_work == 0 {
-        "no connection was lost during a job"
-    } else {
-        let reason = IncompleteReason::Episodes {
-            count: live.episodes,
-            seed: options.seed(case),
-        };
-        return (Verdict::Incomplete(reason), None);
-    };
-    (unexercised(reason), None)
+    let lacks_overlap = case.needs_contention && case.processes.len() > 1 && live.overlaps == 0;
+    let reason = "no worker changed rows while another was running a statement";
+    lacks_overlap.then(|| (unexercised(reason), None))
 }
 
 #[cfg(test)]
@@ -613,23 +535,10 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn stopping_when_idle_is_suggested_only_without_a_violation() {
-        let sample = Verdict::Incomplete(IncompleteReason::Episodes { count: 1, seed: 1 });
-        for (kind, verdict, is_suggested) in [
-            (LeftoverKind::Wakeups, sample.clone(), true),
-            (LeftoverKind::Wakeups, violated(), false),
-            (LeftoverKind::Endless, sample, false),
-        ] {
-            let attempt = after_search(series(verdict), &Leftover::new(kind, ""), 0);
-            assert_eq!(notes(attempt).len(), 1 + usize::from(is_suggested));
-        }
-    }
-
-    #[test]
     fn a_violation_has_the_advice_to_enqueue_too() {
         let case = case(NEVER);
         let options = ExploreOptions::default();
-        let combined = combine(&case, &options, [series(violated())]);
+        let combined = combine(&case, &options, [series(violated())], false);
         assert_eq!(notes(combined), [enqueue_hint(&case, &options).unwrap()]);
     }
 }

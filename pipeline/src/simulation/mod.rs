@@ -4,14 +4,18 @@
 //! `rowlock check` on it.
 
 pub(crate) mod attempt;
+mod by_fault;
+mod conclusion;
 pub(crate) mod coverage;
 pub(crate) mod debugging;
+mod episodes;
 mod hints;
 pub(crate) mod live;
+pub(crate) mod meter;
 pub(crate) mod next;
 pub(crate) mod permission;
 pub(crate) mod programs;
-mod series;
+mod stages;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -29,6 +33,7 @@ use rowlock_model::schedule::Granularity;
 use rowlock_model::scope::BoundKind;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
+use rowlock_model::work::Budget;
 use rowlock_model::{DbError, Dialect, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, Test};
@@ -88,8 +93,11 @@ pub struct ExploreOptions {
     pub program_seed: u64,
     /// The seed for workers that never exit, in place of the one that their case names.
     pub live_seed: Option<u64>,
-    /// The only series of episodes to run for workers that never exit, counted from 1.
+    /// The only series of episodes to run for workers that never exit, counted from 1. The budget is
+    /// then the share that this series had in the whole check.
     pub series: Option<u32>,
+    /// The budget of a check of programs, in place of the one that its case names.
+    pub budget: Option<Budget>,
     /// The limits on each run of an external program, such as how long it may hang.
     pub programs: ProgramLimits,
     /// The process to debug with `ROWLOCK_DEBUG`, if any. The search saves that process's requests
@@ -98,6 +106,11 @@ pub struct ExploreOptions {
 }
 
 impl ExploreOptions {
+    /// Returns the budget of a case with programs.
+    pub fn budget(&self, case: &Case) -> Budget {
+        self.budget.unwrap_or(case.live.budget)
+    }
+
     /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else
     /// that of its file, or else [`program_seed`](Self::program_seed).
     pub fn seed(&self, case: &Case) -> u64 {
@@ -221,6 +234,9 @@ fn check_on(
     let mut explorer = explorer.limits(options.limits.clone());
     if options.record_traces {
         explorer = explorer.record_traces();
+    }
+    if options.programs.wakeups.is_some() {
+        explorer = explorer.of_lasting_workers();
     }
     if options.keeps_going {
         explorer = explorer.keep_going();

@@ -1,39 +1,72 @@
-//! Decides whether the simulator searches a case again, and how.
+//! Decides which stage of the check of a case follows on the simulator.
 //!
 //! [`Next::after`] is a pure function of the latest result. The loop that follows its decisions is
-//! [`attempt`](super::attempt::attempt).
+//! in [`stages`](super::stages).
 
 use rowlock_model::Guarantee;
+use rowlock_model::fault::Orders;
 use rowlock_model::inconclusive::IncompleteReason;
-use rowlock_model::leftover::{Leftover, LeftoverKind};
+use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::verdict::{Exploration, Verdict};
 
-/// A further search of a case on the simulator.
+use super::by_fault::{has_left_out, orders};
+use super::conclusion::{has_stopped_at_violation, is_proof};
+
+/// The number of wake-ups for which a search first follows a worker that keeps polling. That covers a
+/// sleep before the first poll and one in the handler.
+pub(super) const FIRST_WAKEUPS: u32 = 2;
+
+/// The number of wake-ups beyond which the work of such a worker is left to the episodes.
+const LAST_WAKEUPS: u32 = 16;
+
+/// A further stage of the check of a case on the simulator.
 ///
-/// A case has only finitely many of these values, and [`Next::after`] returns none of them twice,
-/// so its searches end.
+/// [`Next::after`] returns none of these values twice, and the budget limits the further delays, so
+/// the check ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// Search again, and send each ping of a program to the server, where it can fail.
     SendPings,
-    /// Give up the exhaustive search, which has this leftover, and run random episodes instead.
-    Episodes(Leftover),
+    /// Search again, and follow each worker that keeps polling for only this many wake-ups.
+    BoundWakeups(u32),
     /// Search again, and record each instance of the program with this name separately, with its
     /// own random seed.
     SeparateSeeds(String),
     /// Run the programs with other random seeds. If one turns out to choose among a few
-    /// alternatives, such as rows, search again with several seeds for each instance.
-    MoreSeeds,
+    /// alternatives, such as rows, search again with several seeds for each instance. This is done
+    /// for a search that the budget has cut short, and again for the finished one.
+    MoreSeeds { is_cut_short: bool },
     /// Search again with this bound on clock advances, which is 1 or 2. See
     /// [`Exploration::needs_clock_advance`].
     WiderBounds { clock: u32 },
+    /// Find out whether a worker that stops when it is idle has stopped before it did its work.
+    ExamineStops,
+    /// Run episodes that inject each kind of fault at each write and event.
+    Sweep,
+    /// Continue the searches that the budget has cut short.
+    Resume,
+    /// Search with this many delays, which is more than required, if the budget allows it.
+    FurtherDelays(u32),
+    /// Run episodes with random faults.
+    Sample,
 }
 
 /// What the decision needs to know about the programs of an exhaustive search, besides its result.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProgramFacts {
-    /// Whether the user has stated a property, without which episodes could check very little.
-    pub(super) has_properties: bool,
+    /// Whether episodes can check the properties. They cannot compare outcomes with those of serial
+    /// runs, so the user must have stated one.
+    pub(super) can_sample: bool,
+    /// Whether the user has said how to add a job. A search has one job, and episodes have many.
+    pub(super) has_producer: bool,
+    /// Whether the contract of a job queue is checked, whose table needs a row for each kind of fault.
+    pub(super) has_contract: bool,
+    /// Whether the search without a fault has found a violation.
+    pub(super) fails_without_fault: bool,
+    /// The number of wake-ups for which the search has followed a worker, if it has such a bound.
+    pub(super) wakeups: Option<u32>,
+    /// Whether the user has allowed delays without saying how many.
+    pub(super) has_default_delays: bool,
     /// Whether a program is an HTTP server. Episodes send no HTTP requests.
     pub(super) has_server: bool,
     /// The name of a program whose instances have shared a recorded step, although that step has
@@ -57,9 +90,9 @@ impl Next {
         let mut candidates = Vec::new();
         if let Some(programs) = programs {
             candidates.extend(programs.may_have_wrong_ping.then_some(Next::SendPings));
-            let leftover = leftover_for_episodes(found, programs);
-            candidates.extend(leftover.cloned().map(Next::Episodes));
+            candidates.extend(further_wakeups(found, programs).map(Next::BoundWakeups));
             candidates.extend(other_seeds(found, programs));
+            candidates.extend(later_stages(found, programs));
         }
         if calls_for_clock_advance(found) {
             let clock = found.bounds.clock + 1;
@@ -69,32 +102,79 @@ impl Next {
     }
 }
 
-/// Returns the leftover of an incomplete search that random episodes can cover, if there is one.
-/// Episodes need no run to end and no two runs to agree, and their random schedules soon leave a
-/// cycle in which workers keep making each other retry.
-fn leftover_for_episodes<'a>(
-    found: &'a Exploration,
-    programs: &ProgramFacts,
-) -> Option<&'a Leftover> {
-    if programs.has_server || !matches!(found.verdict, Verdict::Incomplete(_)) {
-        return None;
+/// Returns the bound on wake-ups with which a worker that keeps polling is searched next: the first
+/// one, or a higher one if the search has not reached the worker's job.
+fn further_wakeups(found: &Exploration, programs: &ProgramFacts) -> Option<u32> {
+    match (&found.verdict, orders(found)) {
+        _ if !programs.can_sample || programs.must_stop => None,
+        (Verdict::Vacuous(_), Orders::UpToWakeups(count)) => {
+            (count < LAST_WAKEUPS).then_some(2 * count)
+        }
+        _ => (obstacle(found) == Some(LeftoverKind::Wakeups) && programs.wakeups.is_none())
+            .then_some(FIRST_WAKEUPS),
     }
-    let leftovers = || found.leftovers.iter();
-    let first = leftovers().find(|leftover| leftover.rules_out_holds())?;
-    if first.kind == LeftoverKind::Wakeups {
-        return Some(first);
+}
+
+/// Returns the kind of the leftover that has made a search incomplete.
+fn obstacle(found: &Exploration) -> Option<LeftoverKind> {
+    let first = found.leftovers.iter().find(|l| l.rules_out_holds())?;
+    (!has_stopped_at_violation(found)).then_some(first.kind)
+}
+
+/// Returns whether episodes can add to the result `found`. They need no run to end and no two runs
+/// to agree, and their random schedules soon leave a cycle in which workers keep making each other
+/// retry.
+fn calls_for_episodes(found: &Exploration, programs: &ProgramFacts) -> bool {
+    use LeftoverKind::{Budget, Endless, IdleStop, Nondeterministic, Wakeups};
+    match obstacle(found) {
+        _ if programs.has_server => false,
+        _ if programs.must_stop && orders(found) == Orders::Partial => false,
+        _ if has_stopped_at_violation(found) => {
+            programs.has_contract && !programs.fails_without_fault
+        }
+        _ if programs.has_producer || programs.wakeups.is_some() => true,
+        Some(Wakeups) => true,
+        Some(Budget | Endless | Nondeterministic) => programs.can_sample,
+        Some(_) => false,
+        None => programs.can_sample && has_left_out(found, IdleStop),
     }
-    if !programs.has_properties {
-        return None;
+}
+
+/// Returns the stages that spend the rest of the budget after a search with the result `found`.
+fn later_stages(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
+    let has_passed = matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_));
+    let has_stops = has_passed && has_left_out(found, LeftoverKind::IdleStop);
+    let has_episodes = calls_for_episodes(found, programs);
+    let mut stages = Vec::from_iter(has_stops.then_some(Next::ExamineStops));
+    stages.extend(has_episodes.then_some(Next::Sweep));
+    if programs.must_stop || has_stopped_at_violation(found) {
+        return stages;
     }
-    let of_worker = |kind| leftovers().find(|l| l.kind == kind && l.worker.is_some());
-    of_worker(LeftoverKind::Endless).or_else(|| of_worker(LeftoverKind::Nondeterministic))
+    // No number of steps would finish the search of a worker that keeps polling.
+    let keeps_polling = found
+        .leftovers
+        .iter()
+        .any(|l| matches!(l.kind, LeftoverKind::LaterWakeups(_)));
+    if obstacle(found) == Some(LeftoverKind::Budget) && !keeps_polling {
+        stages.push(Next::Resume);
+    }
+    if programs.has_default_delays
+        && orders(found) == Orders::All
+        && let Some(level) = found.scope.delays.filter(|level| !level.is_exhaustive)
+    {
+        stages.push(Next::FurtherDelays(level.count + 1));
+    }
+    if has_episodes && programs.can_sample && (programs.has_producer || !is_proof(found)) {
+        stages.push(Next::Sample);
+    }
+    stages
 }
 
 /// Returns the searches with other random seeds that could change the result `found`.
 fn other_seeds(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
     let separate = programs.wrongly_shared.clone().map(Next::SeparateSeeds);
     let worst = found.verdict.violation();
+    let is_cut_short = obstacle(found) == Some(LeftoverKind::Budget);
     let needs_more = match found.verdict_without_violations() {
         // Another search would stop at once, and could not say what takes so long.
         Verdict::Incomplete(_) if programs.must_stop => return Vec::new(),
@@ -108,10 +188,11 @@ fn other_seeds(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
         Verdict::Incomplete(IncompleteReason::AtViolation) | Verdict::Unsupported(_) => {
             return Vec::new();
         }
-        verdict @ Verdict::Incomplete(_) => verdict.is_clean_sample(),
-        _ => true,
+        // Every start of a program in an episode has another seed.
+        Verdict::Incomplete(_) => is_cut_short && !programs.can_sample,
+        _ => orders(found) == Orders::All,
     };
-    let more = needs_more.then_some(Next::MoreSeeds);
+    let more = needs_more.then_some(Next::MoreSeeds { is_cut_short });
     separate.into_iter().chain(more).collect()
 }
 
@@ -129,8 +210,13 @@ pub(crate) fn calls_for_clock_advance(found: &Exploration) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use LeftoverKind::{Endless, Nondeterministic, Uncontrolled, Wakeups};
-    use rowlock_model::scope::Scope;
+    use LeftoverKind::{
+        Budget, Endless, IdleStop, LaterWakeups, Nondeterministic, Uncontrolled, Wakeups,
+    };
+    use Next::{BoundWakeups, ExamineStops, FurtherDelays, Resume, Sample, Sweep};
+    use rowlock_model::inconclusive::VacuousReason;
+    use rowlock_model::leftover::Leftover;
+    use rowlock_model::scope::{DelayLevel, Scope};
 
     use super::*;
     use crate::simulation::live::tests::violated;
@@ -139,11 +225,9 @@ mod tests {
         Exploration::new(verdict, Scope::default())
     }
 
-    fn of_worker(kind: LeftoverKind) -> Leftover {
-        let mut leftover = Leftover::new(kind, "");
-        leftover.worker = Some("worker".to_owned());
-        leftover
-    }
+    const MORE_SEEDS: Next = Next::MoreSeeds {
+        is_cut_short: false,
+    };
 
     fn with_leftovers(verdict: Verdict, leftovers: &[Leftover]) -> Exploration {
         let mut found = result(verdict);
@@ -167,36 +251,86 @@ mod tests {
     }
 
     #[test]
-    fn episodes_follow_only_a_leftover_that_they_can_cover() {
-        let hang = Leftover::new(Uncontrolled, "");
-        let polls = of_worker(Wakeups);
-        let retries = of_worker(Endless);
-        let varies = of_worker(Nondeterministic);
-        // The leftovers, whether a property is stated, and the position of the cause of episodes.
+    fn each_leftover_leads_to_the_stages_that_can_cover_it() {
+        let early_seeds = Next::MoreSeeds { is_cut_short: true };
+        // The leftover, whether a property is stated, and the stages that follow.
         let table = [
-            (vec![Leftover::idle_stop(), polls.clone()], false, Some(1)),
-            (vec![hang.clone(), polls], true, None),
-            (vec![hang, varies.clone()], true, Some(1)),
-            (vec![varies.clone(), retries.clone()], true, Some(1)),
-            (vec![varies, retries], false, None),
-            (vec![Leftover::new(Endless, "")], true, None),
-            (vec![Leftover::new(Nondeterministic, "")], true, None),
+            (Budget, true, vec![Sweep, Resume, Sample]),
+            (Budget, false, vec![early_seeds, Resume]),
+            (Wakeups, true, vec![BoundWakeups(2), Sweep, Sample]),
+            (Nondeterministic, true, vec![Sweep, Sample]),
+            (Endless, true, vec![Sweep, Sample]),
+            (Endless, false, vec![]),
+            (Uncontrolled, true, vec![]),
+            (IdleStop, true, vec![MORE_SEEDS, ExamineStops, Sweep]),
         ];
-        for (leftovers, has_properties, cause) in table {
+        for (kind, can_sample, expected) in table {
             let programs = ProgramFacts {
-                has_properties,
+                can_sample,
                 ..ProgramFacts::default()
             };
-            let found = with_leftovers(Verdict::Holds, &leftovers);
-            let expected = cause.map(|at| Next::Episodes(leftovers[at].clone()));
-            let next = Next::after(&found, Some(&programs), &[]);
-            assert_eq!(next, expected, "{leftovers:?}");
+            let found = with_leftovers(Verdict::Holds, &[Leftover::new(kind, "")]);
+            assert_eq!(decisions(&found, Some(&programs)), expected, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_polling_worker_is_followed_further_only_until_the_search_reaches_its_job() {
+        let vacuous = Verdict::Vacuous(VacuousReason::NoContention);
+        for (verdict, count, expected) in [
+            (Verdict::Holds, 2, Sweep),
+            (vacuous.clone(), 2, BoundWakeups(4)),
+            (vacuous, LAST_WAKEUPS, Sweep),
+        ] {
+            let programs = ProgramFacts {
+                can_sample: true,
+                wakeups: Some(count),
+                ..ProgramFacts::default()
+            };
+            let found = with_leftovers(verdict, &[Leftover::new(LaterWakeups(count), "")]);
+            assert_eq!(Next::after(&found, Some(&programs), &[]), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_second_delay_follows_only_by_default_and_if_it_adds_runs() {
+        for (has_default_delays, is_exhaustive, expected) in [
+            (true, false, Some(FurtherDelays(2))),
+            (true, true, None),
+            (false, false, None),
+        ] {
+            let programs = ProgramFacts {
+                has_default_delays,
+                ..ProgramFacts::default()
+            };
+            let mut found = result(Verdict::Holds);
+            found.scope.delays = Some(DelayLevel {
+                count: 1,
+                is_exhaustive,
+                omits_pauses: false,
+            });
+            assert_eq!(
+                Next::after(&found, Some(&programs), &[MORE_SEEDS]),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn the_table_of_a_queue_is_completed_after_a_violation_that_needs_a_fault() {
+        for (fails_without_fault, expected) in [(false, vec![Sweep]), (true, vec![])] {
+            let programs = ProgramFacts {
+                has_contract: true,
+                fails_without_fault,
+                ..ProgramFacts::default()
+            };
+            assert_eq!(decisions(&result(violated()), Some(&programs)), expected);
         }
     }
 
     #[test]
     fn episodes_replace_neither_a_violation_nor_the_search_of_a_server() {
-        let leftovers = [of_worker(Wakeups)];
+        let leftovers = [Leftover::new(Wakeups, "")];
         let found = with_leftovers(violation_of(Guarantee::NoDeadlock), &leftovers);
         assert_eq!(decisions(&found, Some(&ProgramFacts::default())), []);
 
@@ -210,7 +344,7 @@ mod tests {
 
     #[test]
     fn other_seeds_are_tried_once_if_they_can_change_the_verdict() {
-        let both = [Next::SeparateSeeds("app".to_owned()), Next::MoreSeeds];
+        let both = [Next::SeparateSeeds("app".to_owned()), MORE_SEEDS];
         // The verdict, whether the time is up, and how many of `both` follow.
         let table = [
             (Verdict::Holds, false, 2),

@@ -30,23 +30,17 @@ pub(crate) type Programs = (StartTime, Vec<ProcessSpec>);
 /// A simulated server on which the setup has run, and the programs for it.
 pub(crate) type Loaded = (BoxedEngine, Programs);
 
-/// Completes the result of the last exhaustive search of a case with programs. Checks that no worker
-/// has stopped too early, and adds the number of program runs and the data for a cross-check.
+/// Completes the result of the last exhaustive search of a case with programs. Adds the number
+/// of program runs and the data for a cross-check.
 pub(super) fn conclude(
     case: &Case,
     options: &ExploreOptions,
     seeds: &Seeds,
     attempt: &mut Attempt,
 ) {
-    let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome else {
+    let Some(exploration) = attempt.found_mut() else {
         return;
     };
-    if matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-        for finding in seeds.examine_stops() {
-            finding.apply(&mut exploration.verdict, notes);
-            exploration.notes.clone_from(notes);
-        }
-    }
     exploration.counts.program_runs = seeds.runs();
     if exploration.verdict.holds_or_lacks_subject() && seeds.is_comparison_unfinished() {
         exploration.verdict =
@@ -74,14 +68,13 @@ fn invalid_command(scenario: &Scenario, case: &Case, name: &str, error: String) 
     diagnostic
 }
 
-/// Runs one search of a case with programs. Runs the setup first, unless `loaded` has its result.
+/// Runs one search of a case with programs.
 pub(super) fn search(
     scenario: &Scenario,
     case: &Case,
-    is_imported: bool,
     options: &ExploreOptions,
-    loaded: Option<Loaded>,
-    seeds: &mut Seeds,
+    (db, (start, specs)): &Loaded,
+    seeds: &Seeds,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     let path = &*scenario.source.path;
@@ -96,16 +89,11 @@ pub(super) fn search(
             `--single-server` or `single_server` so that each request gets its own process";
         return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
-    let load = || load(path, case, is_imported, options, seeds);
-    let (db, (start, specs)) = match loaded.map_or_else(load, Ok) {
-        Ok(loaded) => loaded,
-        Err(failed) => return *failed,
-    };
     let actors = |process: &Process| {
         let spec = specs.iter().find(|spec| *spec.name == *process.group);
         spec.cloned().map(Ok)
     };
-    let mut attempt = check_on(scenario, case, options, db, &actors, on_progress);
+    let mut attempt = check_on(scenario, case, options, db.clone(), &actors, on_progress);
     if let Some((name, error)) = seeds.command_error() {
         return CaseOutcome::Invalid(invalid_command(scenario, case, &name, error)).into();
     }
@@ -158,6 +146,7 @@ pub(crate) fn load(
     options: &ExploreOptions,
     seeds: &mut Seeds,
 ) -> Result<Loaded, Box<Attempt>> {
+    let _uncounted = super::meter::uncounted();
     let mut db = simulator(case);
     let mut start = StartTime::now();
     let mut readings = Vec::new();

@@ -5,12 +5,13 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use super::CaseReport;
 use crate::brief;
+use crate::faults;
 use crate::finding;
 use crate::frame::EventKind;
 use crate::layout::{pluralize, wrap};
 use crate::plans;
 use crate::replay::{self, ReplayReport};
-use crate::status::{StatusLine, continuation};
+use crate::status::{INDENT, StatusLine, continuation};
 use crate::style::{Palette, paint};
 use crate::terminal::{self, Case, CaseResult, RenderOptions};
 
@@ -65,6 +66,13 @@ pub fn before_fixes(
     let is_drawn = matches!(drawing, Drawing::Counterexample | Drawing::Everything);
     if let Some(violation) = report.violation().filter(|_| is_drawn) {
         head.push_str(&continuation(&violation.detail, Style::new(), options));
+    }
+    for line in report
+        .exploration()
+        .iter()
+        .flat_map(|found| faults::lines(&found.faults))
+    {
+        head.push_str(&format!("\n{:INDENT$}{line}", ""));
     }
     head.push_str(&remarks(report, options));
     let Some(violation) = report.violation() else {
@@ -257,6 +265,7 @@ fn counts(exploration: &Exploration) -> Vec<String> {
             "{live}; {}",
             pluralize(counts.program_runs, "program run")
         ));
+        parts.push(pluralize(counts.steps, "step"));
         return parts;
     }
     if counts.executions > 0 {

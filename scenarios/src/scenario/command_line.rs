@@ -12,8 +12,8 @@ use super::process::{check_isolation, check_label};
 use super::property::{self, Groups};
 use super::reader::Reader;
 use super::{
-    Body, Case, CommandLine, Enqueue, EventTest, External, Launch, Live, Process, Property,
-    Scenario, Services, SetupStep, Test, When, default_isolation, external, http,
+    Body, Case, CommandLine, Enqueue, External, Launch, Live, Process, Property, Scenario,
+    Services, SetupStep, Test, When, default_isolation, http,
 };
 use crate::setup::Setup;
 use crate::source::{FileError, Source, Text};
@@ -35,8 +35,11 @@ pub struct ProgramScenario {
     pub enqueue: Option<String>,
     /// The program that does so instead, with its arguments, or nothing.
     pub enqueue_command: Vec<String>,
-    /// The number of episodes, which asks for the live mode.
-    pub episodes: Option<u32>,
+    /// The event that a worker reports for each job, such as `job {n} handled`, if the contract of a
+    /// job queue is to be checked.
+    pub handled: Option<String>,
+    /// Whether the user has chosen the faults in `bounds`. If not, `handled` allows every kind.
+    pub names_faults: bool,
     /// The name of the process: a letter, followed by letters, digits, `_` and `-`.
     pub process: String,
     /// The program, followed by its arguments.
@@ -119,6 +122,7 @@ struct Texts {
     /// The method and the path of each request.
     requests: Vec<(Text, Text)>,
     enqueue: Option<Text>,
+    handled: Option<Text>,
     /// The place of the errors that concern no single value.
     title: Range<usize>,
 }
@@ -147,6 +151,10 @@ impl ProgramScenario {
                 .enqueue
                 .as_ref()
                 .map(|sql| listing.add("--enqueue", sql)),
+            handled: self
+                .handled
+                .as_ref()
+                .map(|pattern| listing.add("--handled", pattern)),
             title: listing.add("the command", &self.title).span,
         };
         let mut reader = Reader::new(Source {
@@ -209,6 +217,13 @@ impl ProgramScenario {
             let built = property.build(text, properties.len(), database, &mut groups, reader);
             property::add_property(&mut properties, built, reader);
         }
+        let mut bounds = self.bounds.clone();
+        if let Some(pattern) = texts.handled.as_ref().filter(|_| !processes.is_empty()) {
+            property::add_contract(&mut properties, pattern, database, &mut groups, reader);
+            if !self.names_faults {
+                property::allow_all_faults(&mut bounds);
+            }
+        }
         groups.apply_to(&mut processes);
         let mut guarantees = self.guarantees.clone();
         guarantees.sort_unstable();
@@ -218,8 +233,8 @@ impl ProgramScenario {
             .then(|| Enqueue::Command(command_line(&self.enqueue_command, texts)));
         let live = Live {
             enqueue: texts.enqueue.clone().map(Enqueue::Sql).or(command),
-            episodes: self.episodes,
-            seed: None,
+            names_faults: self.names_faults,
+            ..Live::default()
         };
         live.check(&processes, &properties, texts.title.clone(), reader);
         Case {
@@ -228,7 +243,7 @@ impl ProgramScenario {
             setup_steps: Vec::from_iter(has_setup_command.then(|| {
                 SetupStep::Program(Launch::Command(command_line(&self.setup_command, texts)))
             })),
-            bounds: self.bounds.clone(),
+            bounds,
             pooler: self.pooler,
             // The requests of a single server conflict within one process.
             needs_contention: processes.len() > 1,
@@ -341,22 +356,9 @@ impl ProgramProperty {
             ProgramProperty::AtLeastOnce(_) => (format!("{value} at least once"), When::AtEnd),
         };
         let mut reports = |at_least, at_most, per: Option<&str>| {
-            let event = external::report_event(text, reader);
-            let per = per.map(|per| Text {
-                text: per.into(),
-                ..event.clone()
-            });
-            let (job_pattern, job) = external::job_pattern(text).unzip();
             let counts = (at_least, at_most);
-            property::count_events(event, job.or(per), counts, index, database, groups, reader).map(
-                |test| {
-                    Test::Event(EventTest {
-                        report: Some(text.text.clone()),
-                        job_pattern,
-                        ..test
-                    })
-                },
-            )
+            property::count_reports(text, per, counts, index, database, groups, reader)
+                .map(Test::Event)
         };
         let test = match self {
             ProgramProperty::NeverReports(_) => reports(None, Some(0), None),

@@ -1,26 +1,32 @@
-//! The keys of the live mode, which checks workers that never exit: `enqueue`, `enqueue_command`,
-//! `episodes` and `seed`.
+//! The keys for the check of programs: `enqueue`, `enqueue_command`, `budget`, `search_first` and
+//! `seed`.
 
 use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::live::JOB_PLACEHOLDER;
+use rowlock_model::work::Budget;
 
 use super::external::command_line;
 use super::reader::{Reader, Table};
-use super::{Body, CommandLine, Process, Property, Test};
-use crate::source::Text;
+use super::{Body, Case, CommandLine, Launch, Process, Property, SetupStep, Test};
+use crate::setup::Setup;
+use crate::source::{Source, Text};
 
-/// The greatest number of episodes of a check.
-const EPISODES_MAX: i64 = 100_000_000;
-
-/// The settings of a case for the live mode.
+/// The settings of a case for the check of its programs.
 #[derive(Clone, Debug, Default)]
 pub struct Live {
     /// How jobs are added. Without that, each episode starts from the setup.
     pub enqueue: Option<Enqueue>,
-    /// The number of episodes, unless it is the default.
-    pub episodes: Option<u32>,
+    /// The amount of work that the check may do.
+    pub budget: Budget,
+    /// Whether the exhaustive search gets the budget before any episodes do, because only the verdict
+    /// `holds` will satisfy the caller.
+    pub searches_first: bool,
+    /// Whether the user has chosen the kinds of faults.
+    pub names_faults: bool,
+    /// Whether the setup adds job 1. See [`Case::with_first_job`].
+    pub has_first_job: bool,
     /// The seed, unless the caller chooses one.
     pub seed: Option<u64>,
 }
@@ -34,13 +40,50 @@ pub enum Enqueue {
     Command(CommandLine),
 }
 
-impl Live {
-    /// Returns whether the case asks for the live mode. Otherwise it is used only if a program turns
-    /// out not to exit.
-    pub fn is_requested(&self) -> bool {
-        self.enqueue.is_some() || self.episodes.is_some()
+impl Case {
+    /// Returns whether the case checks the contract of a job queue, as `handled` requests.
+    pub fn has_contract(&self) -> bool {
+        let mut tests = self.properties.iter().map(|property| &property.test);
+        tests.any(|test| matches!(test, Test::Event(test) if test.excuses_faults))
     }
 
+    /// Returns the case that an exhaustive search explores. A search has no process that adds jobs, so
+    /// the last step of its setup adds job 1 instead. `source` is that of the case's scenario. A case
+    /// without `enqueue` or `enqueue_command` is returned unchanged.
+    #[must_use]
+    pub fn with_first_job(&self, source: &Source) -> Case {
+        let mut case = self.clone();
+        let Some(enqueue) = case.live.enqueue.take() else {
+            return case;
+        };
+        case.live.has_first_job = true;
+        case.setup_steps
+            .extend(case.setup.take().map(SetupStep::Script));
+        match enqueue {
+            Enqueue::Sql(sql) => {
+                let job = Text {
+                    text: sql.text.replace(JOB_PLACEHOLDER, "1").into(),
+                    span: sql.span,
+                    verbatim: None,
+                };
+                case.setup = Some(Setup::inline(source, job));
+            }
+            Enqueue::Command(mut line) => {
+                let words = line
+                    .argv
+                    .iter()
+                    .map(|word| word.replace(JOB_PLACEHOLDER, "1"));
+                let shell = ["sh", "-c", "echo 1 | \"$@\"", "sh"].map(str::to_owned);
+                line.argv = shell.into_iter().chain(words).collect();
+                case.setup_steps
+                    .push(SetupStep::Program(Launch::Command(line)));
+            }
+        }
+        case
+    }
+}
+
+impl Live {
     pub(super) fn read(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Live {
         let sql = table.text_for_database(reader, "enqueue", database);
         let command = command_line(table, "enqueue_command", reader);
@@ -48,12 +91,19 @@ impl Live {
             let message = "a scenario cannot have both `enqueue` and `enqueue_command`";
             reader.problem(sql.span.clone(), message);
         }
-        let episodes = table.integer(reader, "episodes", 1..=EPISODES_MAX);
+        let budget = if table.holds_text("budget") {
+            table.parse_value(reader, "budget")
+        } else {
+            let steps = table.integer(reader, "budget", 1..=i64::MAX);
+            steps.map(|steps| Budget::Steps(steps.unsigned_abs()))
+        };
         let seed = table.integer(reader, "seed", 0..=i64::MAX);
         Live {
             enqueue: sql.map(Enqueue::Sql).or(command.map(Enqueue::Command)),
-            episodes: episodes.map(|count| count as u32),
+            budget: budget.unwrap_or_default(),
+            searches_first: table.boolean(reader, "search_first").unwrap_or(false),
             seed: seed.map(i64::unsigned_abs),
+            ..Live::default()
         }
     }
 
@@ -69,13 +119,20 @@ impl Live {
         let is_program = |process: &Process| matches!(process.body, Body::External(_));
         let is_server = |process: &Process| !process.http_requests().is_empty();
         let has_workers = processes.iter().any(is_program) && !processes.iter().any(is_server);
-        if self.is_requested() && !processes.is_empty() && !has_workers {
-            let message = "`enqueue`, `enqueue_command` and `episodes` are for background \
+        let has_budget = self.budget != Budget::default() || self.searches_first;
+        if has_budget && !processes.is_empty() && !processes.iter().any(is_program) {
+            let message = "`budget` and `search_first` require a process with a `command`";
+            reader.problem(span.clone(), message);
+        }
+        if self.enqueue.is_some() && !processes.is_empty() && !has_workers {
+            let message = "`enqueue` and `enqueue_command` are for background \
                 workers, so a process must have a `command`, and none may have a `request`";
             reader.problem(span, message);
         }
         for property in properties {
             let message = match &property.test {
+                // The other property of the contract has the same pattern.
+                Test::Event(test) if test.excuses_faults => continue,
                 Test::Event(test) if test.job_pattern.is_some() && self.enqueue.is_none() => {
                     "`{n}` stands for the number of an enqueued job, but no job is enqueued; add \
                      jobs with `enqueue` or --enqueue"

@@ -550,6 +550,8 @@ pub struct EventTest {
     pub at_least: Option<u32>,
     /// The maximum number of occurrences per run.
     pub at_most: Option<u32>,
+    /// Whether a job may exceed that maximum if a fault has struck since it was added.
+    pub excuses_faults: bool,
 }
 
 /// A property event, compiled against the names of one process.

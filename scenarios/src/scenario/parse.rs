@@ -15,14 +15,14 @@ use toml::de::{DeTable, DeValue};
 use super::coordination;
 use super::levels::{databases, overlap};
 use super::process::{Context, check_results, processes};
-use super::property::{Groups, add_property, property};
+use super::property::{Groups, add_contract, add_property, allow_all_faults, property};
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Live, Process, Program, Property, Scenario, When, pinned};
 use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 28] = [
+const VARIANT_KEYS: [&str; 30] = [
     "databases",
     "isolation",
     "setup",
@@ -31,7 +31,9 @@ const VARIANT_KEYS: [&str; 28] = [
     "setup_step",
     "enqueue",
     "enqueue_command",
-    "episodes",
+    "handled",
+    "budget",
+    "search_first",
     "seed",
     "bounds",
     "granularity",
@@ -212,8 +214,8 @@ fn case(
     let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
     let (setup_steps, setup) = super::setup::read(&mut table, database, reader);
-    let live = Live::read(&mut table, database, reader);
-    let (bounds, sets_clock, crash_only) = bounds(&mut table, reader);
+    let mut live = Live::read(&mut table, database, reader);
+    let (bounds, sets_clock, crash_only) = bounds(&mut table, &mut live, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
@@ -249,7 +251,7 @@ fn case(
     let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
     } else {
-        table.ignore(&["never", "always", "sometimes", "at_end"]);
+        table.ignore(&["never", "always", "sometimes", "at_end", "handled"]);
         Vec::new()
     };
     check_external(&table, &processes, !setup_steps.is_empty(), reader);
@@ -364,9 +366,20 @@ fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
 }
 
 /// Parses `bounds`. Also returns whether it has the key `clock`, and the items of its key `crash_only`.
-fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, bool, Vec<Text>) {
+fn bounds(
+    table: &mut Table<'_>,
+    live: &mut Live,
+    reader: &mut Reader,
+) -> (Bounds, bool, Vec<Text>) {
     let mut bounds = Bounds::default();
-    let Some(mut table) = table.table(reader, "bounds", "bounds") else {
+    let nested = table.table(reader, "bounds", "bounds");
+    let has = |key: &str| nested.as_ref().is_some_and(|bounds| bounds.has(key));
+    let has_counts = ["crashes", "kills", "drops", "delays"].into_iter().any(has);
+    live.names_faults = has_counts || has("faults");
+    if table.has("handled") && !live.names_faults {
+        allow_all_faults(&mut bounds);
+    }
+    let Some(mut table) = nested else {
         return (bounds, false, Vec::new());
     };
     let sets_clock = table.has("clock");
@@ -388,6 +401,17 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, bool, Vec<Text
     bounds.delays = table
         .integer(reader, "delays", 0..=1000)
         .map(|delays| delays as u32);
+    if let Some(list) = table.text(reader, "faults") {
+        match bounds.with_faults(&list.text) {
+            _ if has_counts => {
+                let message =
+                    "`faults` replaces `crashes`, `kills`, `drops` and `delays`; remove those";
+                reader.problem(list.span, message);
+            }
+            Ok(listed) => bounds = listed,
+            Err(message) => reader.problem(list.span, message),
+        }
+    }
     if let Some(duration) = table.duration(reader, "max_delay") {
         bounds.max_delay_ms = duration.as_millis() as u64;
     }
@@ -522,6 +546,9 @@ fn properties(
             let property = property(table, when, index, database, &mut groups, reader);
             add_property(&mut found, property, reader);
         }
+    }
+    if let Some(pattern) = table.text(reader, "handled") {
+        add_contract(&mut found, &pattern, database, &mut groups, reader);
     }
     groups.apply_to(processes);
     for process in processes.iter() {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
+use rowlock_model::fault::{FaultKind, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS};
 use rowlock_model::http::Response;
+use rowlock_model::verdict::Bounds;
 
 use super::external::{JobPattern, job_pattern, report_event, report_pattern};
 use super::process::{check_statement, result_slot, unknown_name};
@@ -172,30 +174,77 @@ pub(super) fn query_test(sql: Text, database: Dialect, reader: &mut Reader) -> T
     Test::Sql(sql)
 }
 
-/// Compiles a test that only bounds how often an event occurs.
-pub(super) fn count_events(
-    event: Text,
-    per: Option<Text>,
+/// Compiles a test that bounds how often an event with this `pattern` is reported. The events are
+/// counted for each job if the pattern has `{n}`, and otherwise for each value of `per`.
+pub(super) fn count_reports(
+    pattern: &Text,
+    per: Option<&str>,
     (at_least, at_most): (Option<u32>, Option<u32>),
     index: usize,
     database: Dialect,
     groups: &mut Groups,
     reader: &mut Reader,
 ) -> Option<EventTest> {
+    let event = report_event(pattern, reader);
+    let per = per.map(|per| Text {
+        text: per.into(),
+        ..event.clone()
+    });
+    let (job_pattern, job) = job_pattern(pattern).unzip();
     let texts = EventSource {
         event,
         until: None,
-        per,
+        per: job.or(per),
         query: None,
     };
     Some(EventTest {
         query: compile(&texts, index, database, groups, &mut reader.problems)?,
         has_end: false,
-        report: None,
-        job_pattern: None,
+        report: Some(pattern.text.clone()),
+        job_pattern,
         at_least,
         at_most,
+        excuses_faults: false,
     })
+}
+
+/// Appends the two properties that form the contract of a job queue. `pattern` is the event that a
+/// worker reports for each job, such as `job {n} handled`.
+pub(super) fn add_contract(
+    all: &mut Vec<Property>,
+    pattern: &Text,
+    database: Dialect,
+    groups: &mut Groups,
+    reader: &mut Reader,
+) {
+    if job_pattern(pattern).is_none() {
+        let message = "the event of a handled job must have `{n}` in place of the job's number, as \
+            in `job {n} handled`";
+        return reader.problem(pattern.span.clone(), message);
+    }
+    for (name, when, counts) in [
+        (NO_JOB_IS_LOST, When::AtEnd, (Some(1), None)),
+        (ONLY_A_FAULT_REPEATS, When::Never, (None, Some(1))),
+    ] {
+        let test = count_reports(pattern, None, counts, all.len(), database, groups, reader);
+        let property = test.map(|test| Property {
+            name: name.into(),
+            when,
+            test: Test::Event(EventTest {
+                excuses_faults: when == When::Never,
+                ..test
+            }),
+            span: pattern.span.clone(),
+        });
+        add_property(all, property, reader);
+    }
+}
+
+/// Allows every kind of fault, which is the default for the contract of a job queue.
+pub(super) fn allow_all_faults(bounds: &mut Bounds) {
+    for kind in FaultKind::ALL {
+        bounds.allow(kind, None);
+    }
 }
 
 #[expect(
@@ -264,6 +313,7 @@ fn event_test(
         job_pattern,
         at_least: count(at_least),
         at_most: count(at_most),
+        excuses_faults: false,
     })
 }
 

@@ -176,6 +176,12 @@ impl<'a> Table<'a> {
         entries.any(|e| e.key == key && matches!(e.value.get_ref(), DeValue::Table(_)))
     }
 
+    /// Returns whether `key` is present and holds a string.
+    pub(super) fn holds_text(&self, key: &str) -> bool {
+        let mut entries = self.entries.iter();
+        entries.any(|e| e.key == key && e.value.get_ref().is_str())
+    }
+
     /// Returns whether `key` is present and holds a list.
     pub(super) fn holds_list(&self, key: &str) -> bool {
         let mut entries = self.entries.iter();

@@ -272,6 +272,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             name: name.into(),
             when: When::Never,
             test: Test::Event(EventTest {
+                excuses_faults: false,
                 report: None,
                 job_pattern: None,
                 query: None,

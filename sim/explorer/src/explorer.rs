@@ -11,13 +11,16 @@ use std::rc::Rc;
 use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::fault::{FaultTable, Orders, Repetition};
 use rowlock_model::finding::Finding;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::{BackendKind, Scope};
 use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Limits, Remainder, SqlOwner, Verdict, Violation,
 };
+use rowlock_model::work::{Allowance, Budget};
 use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
@@ -31,7 +34,7 @@ use crate::reduction::abstraction::{StateAbstraction, usage_options};
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{Search, SearchResult, StopCondition};
-use crate::search::levels::MINIMIZE_RUNS;
+use crate::search::levels::{MINIMIZE_RUNS, note_spent_budget};
 use crate::search::parallel::{Parallelism, Spawner};
 use crate::search::plan_share::PlanShare;
 use crate::search::random::Random;
@@ -69,6 +72,7 @@ pub struct Explorer {
     detect_crashes_immediately: bool,
     allow_blocked_forever: bool,
     has_default_clock: bool,
+    has_lasting_workers: bool,
     granularity: Granularity,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
@@ -160,6 +164,7 @@ impl Explorer {
             detect_crashes_immediately: false,
             allow_blocked_forever: false,
             has_default_clock: false,
+            has_lasting_workers: false,
             granularity: Granularity::default(),
             reductions: Reductions::default(),
             injected_bug: InjectedBug::Nothing,
@@ -504,6 +509,17 @@ impl Explorer {
         }
     }
 
+    /// Declares that the programs are *lasting workers*, which in production keep polling or are
+    /// started again, so that the search sees only the beginning of their runs. A job that is
+    /// unfinished when they have all stopped is then a [leftover](Leftover::unfinished_job), and no
+    /// violation of an end condition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_lasting_workers(mut self) -> Explorer {
+        self.has_lasting_workers = true;
+        self
+    }
+
     /// Runs the setup and starts the processes. The inner `Err` is the final result if a violation
     /// or an unsupported feature occurs before the first choice.
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
@@ -578,7 +594,11 @@ impl Explorer {
         );
         let mut output = Vec::new();
         let started = global.and_then(|mut global| {
-            global.db.track_only_observed();
+            // The live mode compares no states, and cannot start again to track more.
+            if !global.config.is_live {
+                global.db.track_only_observed();
+            }
+            global.config.has_lasting_workers = self.has_lasting_workers;
             global.config.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,
@@ -794,6 +814,7 @@ impl ActiveExploration {
         let mut found = Exploration {
             notes: [self.race_notes(&verdict), self.notes(&verdict)].concat(),
             leftovers: Vec::new(),
+            faults: self.struck_faults(),
             verdict,
             others: Vec::new(),
             remainder: Remainder::Unknown,
@@ -818,8 +839,28 @@ impl ActiveExploration {
                 },
         };
         found.add_leftovers(self.programs().flat_map(ExternalProgram::leftovers));
+        let is_unfinished = self.global.findings.has_unfinished_job;
+        found.add_leftovers(is_unfinished.then(Leftover::unfinished_job));
         found.scope.unused = self.unused_bounds(&found.verdict);
         found
+    }
+
+    /// Returns the row for the only kind of fault that the bounds allow for programs, if such a
+    /// fault has struck. The caller decides from the verdict whether all orders were covered.
+    fn struck_faults(&self) -> FaultTable {
+        let GlobalState {
+            config, findings, ..
+        } = &self.global;
+        let mut table = FaultTable::default();
+        if config.has_programs
+            && findings.has_fault
+            && let [kind] = self.bounds.faults()[..]
+        {
+            let row = table.row(Some(kind));
+            row.orders = Orders::Partial;
+            row.repetition = findings.repeated_job.map(|_| Repetition::default());
+        }
+        table
     }
 
     /// Runs the exhaustive search.
@@ -843,6 +884,7 @@ impl ActiveExploration {
         self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
             let finding = found.finding.clone();
+            let _allowance = Allowance::extra(Budget::DEFAULT_STEPS / 4);
             let minimize = |run: &mut Self| run.minimize(found, limits, progress);
             return self.seeking(finding, |run| run.with_more_runs(MINIMIZE_RUNS, minimize).0);
         }
@@ -944,6 +986,7 @@ impl ActiveExploration {
         counts.transitions = found.transitions;
         counts.terminal_states = found.terminal_states;
         let mut interleavings = None;
+        let is_out_of_budget = found.is_out_of_budget;
         let verdict = if !found.violations.is_empty() {
             let global = &self.global;
             let path = found.graph.smallest_path(
@@ -977,8 +1020,12 @@ impl ActiveExploration {
             .iter()
             .map(|trie| trie.rebuild_polls)
             .sum();
+        let mut exploration = self.exploration(verdict, counts);
+        if is_out_of_budget {
+            note_spent_budget(&mut exploration);
+        }
         Ok(DetailedExploration {
-            exploration: self.exploration(verdict, counts),
+            exploration,
             interleavings,
             rebuild_polls,
             server_steps,

@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::work;
 use rowlock_supervisor::{Config, Cost, Supervisor, Threads};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
@@ -19,6 +20,17 @@ use crate::fork::{Control, ForkRequest};
 use crate::output::{Output, Pipes};
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
+
+/// The [steps](work) that the start of a command costs. An interpreter that loads a database driver
+/// takes about as long as this many replies.
+const COMMAND_STEPS: u64 = 150;
+
+/// The steps that a start costs if no interpreter has to be loaded: that of a copy, a forked
+/// function or a Rust closure.
+const FORK_STEPS: u64 = 20;
+
+/// The first argument of the command with which the crate `rowlock` starts a closure.
+const CLOSURE_OPTION: &str = "--rowlock-client";
 
 /// The environment variable and value that turn off Python's output buffering. Buffered output
 /// would be lost when the program is killed.
@@ -169,6 +181,12 @@ impl Process {
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         config.event_pipe = Some(events.path.clone());
+        let is_closure = arguments.first().is_some_and(|word| word == CLOSURE_OPTION);
+        work::charge(if is_closure {
+            FORK_STEPS
+        } else {
+            COMMAND_STEPS
+        });
         let mut process = Process::launch(command, config, events)?;
         process.stdin = stdin;
         process.view = view;
@@ -213,6 +231,7 @@ impl Process {
         // The copy has the watchdog's variable from its template.
         let (leader, tree) = watchdog::register(|_, _| Ok(Leader::traced(template.copy()?)))?;
         Cost::Copy.count();
+        work::charge(FORK_STEPS);
         let mut copy = Process::new(leader, tree, self.events.clone());
         copy.output = self.output.clone();
         copy.view = self.view.clone();
@@ -281,6 +300,7 @@ impl Process {
             let (control, pipes, pid) = Control::start(socket, &request, config)?;
             Ok(((control, pipes), pid))
         })?;
+        work::charge(FORK_STEPS);
         let mut process = Process::new(Leader::Forked(control), tree, events);
         process.view = view;
         process.with_output(pipes)

@@ -13,7 +13,13 @@ use super::waiting::may_be_late;
 /// an incomplete search comes first. `may_fail` is whether the program is allowed to fail.
 pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
     let mut all = Vec::from_iter(recording.denials.leftover(&recording.name));
-    all.extend(abandoned_run(recording).or_else(|| unexercised(recording, may_fail)));
+    let abandoned = recording.cutoff.clone();
+    all.extend(abandoned.or_else(|| unexercised(recording, may_fail)));
+    let bound = recording
+        .limits
+        .wakeups
+        .filter(|_| recording.has_later_wakeups);
+    all.extend(bound.map(Leftover::later_wakeups));
     all.extend(recording.stops_when_idle().then(Leftover::idle_stop));
     all.extend(unfollowed_timers(recording));
     all.extend(unexplored_times(recording));
@@ -54,25 +60,6 @@ fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
         all.push(clause("no timers between requests"));
     }
     all
-}
-
-/// Returns the leftover of the first run that could not be continued, and records in it whether
-/// the program is a worker.
-fn abandoned_run(recording: &Recording) -> Option<Leftover> {
-    let mut leftover = recording.cutoff.clone()?;
-    let behaviors = || recording.steps().map(|step| &step.behavior);
-    let is_worker = match leftover.kind {
-        LeftoverKind::Wakeups => true,
-        // Any other program may simply have a loop that retries forever.
-        LeftoverKind::Endless => recording.stops_when_idle(),
-        LeftoverKind::Nondeterministic => {
-            behaviors().any(|behavior| behavior.next_timer.is_some())
-                && behaviors().all(|behavior| behavior.exit.is_none())
-        }
-        _ => false,
-    };
-    leftover.worker = is_worker.then(|| recording.name.clone());
-    Some(leftover)
 }
 
 /// Returns a leftover if no run has reached the code under test.

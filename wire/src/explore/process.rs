@@ -79,6 +79,7 @@ pub(super) async fn act(
     let mut postponed = None;
     loop {
         let step = next.and_then(|node| Some((node, recording.borrow().step(node)?)));
+        let step = step.filter(|(_, step)| !recording.borrow_mut().leaves_out(step));
         let Some((node, step)) = step else {
             return waiting::cut_off(host).await;
         };

@@ -264,6 +264,8 @@ pub(super) struct Recording {
     pub(super) has_timed_out: bool,
     /// Whether the server has ended a session of the running program in some run.
     pub(super) has_lost_session: bool,
+    /// Whether some run was not continued because of [`ProgramLimits::wakeups`].
+    pub(super) has_later_wakeups: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
     pub(super) cutoff: Option<Leftover>,
     /// The reason why the program's command cannot be executed, if that is the cause of `cutoff`.
@@ -326,6 +328,7 @@ impl Recording {
             refusals: 0,
             has_timed_out: false,
             has_lost_session: false,
+            has_later_wakeups: false,
             cutoff: None,
             command_error: None,
             denials: Denials::default(),
@@ -398,6 +401,19 @@ impl Recording {
             .map(Arc::new);
         self.exchanges.known.insert(key, exchange.clone());
         exchange
+    }
+
+    /// Returns whether a run ends before `step`, because the program has woken up more often than
+    /// [`ProgramLimits::wakeups`] allows, and records that. A worker that stops when it is idle has
+    /// its own bound.
+    pub(super) fn leaves_out(&mut self, step: &Step) -> bool {
+        let is_later = self
+            .limits
+            .wakeups
+            .is_some_and(|bound| step.wakeups > bound);
+        let is_left_out = is_later && !self.stops_when_idle();
+        self.has_later_wakeups |= is_left_out;
+        is_left_out
     }
 
     pub(super) fn is_server(&self) -> bool {

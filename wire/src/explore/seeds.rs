@@ -106,6 +106,22 @@ impl Seeds {
         Vec::from_iter(programs.filter_map(|p| p.recording.borrow().examine_stops()))
     }
 
+    /// Changes [`ProgramLimits::wakeups`] for the following searches with the same recordings.
+    pub fn follow_wakeups(&self, count: u32) {
+        for program in self.programs.values() {
+            let mut recording = program.recording.borrow_mut();
+            recording.limits.wakeups = Some(count);
+            recording.has_later_wakeups = false;
+        }
+    }
+
+    /// Lets [`widen`](Self::widen) examine the runs that have been recorded since its last call,
+    /// unless that call has already given some program several seeds.
+    pub fn reopen_comparison(&mut self) {
+        let mut programs = self.programs.values();
+        self.has_compared &= programs.any(|p| p.recording.borrow().seeds.most_options().is_some());
+    }
+
     /// Passes the statements of the programs through `rewriter` in the following searches.
     pub fn rewrite_with(&self, rewriter: &Arc<dyn Rewriter>) {
         for program in self.programs.values() {

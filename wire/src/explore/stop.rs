@@ -21,6 +21,9 @@ pub struct ProgramLimits {
     pub timeout: Duration,
     /// How often in a row a run may repeat the same requests with the same replies.
     pub repeats: u32,
+    /// For how many wake-ups a worker that keeps polling is followed. With `None`, such a worker
+    /// makes the search incomplete.
+    pub wakeups: Option<u32>,
     /// The longest pause of the search. It also sets the [horizon](rowlock_program::driver::horizon)
     /// up to which a program is followed while its timers have no visible effect.
     pub max_delay: Duration,
@@ -35,6 +38,7 @@ impl Default for ProgramLimits {
         ProgramLimits {
             timeout: Duration::from_secs(10),
             repeats: 10,
+            wakeups: None,
             max_delay: Duration::from_millis(Bounds::default().max_delay_ms),
             deadline: None,
             is_interrupted: || false,
@@ -105,7 +109,7 @@ pub(super) enum Stop {
 impl Stop {
     fn kind(&self) -> LeftoverKind {
         match self {
-            Stop::Limit(_) => LeftoverKind::Budget,
+            Stop::Limit(_) => LeftoverKind::Limit,
             Stop::NeverExits => LeftoverKind::Wakeups,
             Stop::Repeats(_) | Stop::TooLong(_) => LeftoverKind::Endless,
             Stop::Differs(..) => LeftoverKind::Nondeterministic,

@@ -155,7 +155,7 @@ impl<'a> StageResults<'a> {
         }
         if is_about_all_orders && self.options.orders == Orders::Promising {
             let reason = "only the few orders of statements that expose most races were tried";
-            all.push(Leftover::new(LeftoverKind::Budget, reason));
+            all.push(Leftover::new(LeftoverKind::Limit, reason));
         }
         all
     }

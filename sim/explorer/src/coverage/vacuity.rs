@@ -27,7 +27,9 @@ impl ActiveExploration {
             unexercised: self.coverage_gap(),
             uncompared: self.race_shortfall(),
             missed_condition: self.missed_condition(),
-            lacks_end: ends == 0 && self.checks_terminal_states(),
+            lacks_end: ends == 0
+                && self.checks_terminal_states()
+                && !self.global.config.has_lasting_workers,
             waits_for_frozen_clock: self.checks.left_to_server_timer && self.bounds.clock == 0,
             needs_contention: self.contention_expected,
             may_have_contention: self.global.findings.has_contention,

@@ -159,8 +159,13 @@ impl PropertyChecker {
             && !global.has_given_up();
         match end {
             TerminalKind::Finished => {
-                self.check(global, |property| property.kind == PropertyKind::AtEnd)?;
-                global.check_monitors_at_end()?;
+                let queries = self.check(global, |property| property.kind == PropertyKind::AtEnd);
+                match queries.and_then(|()| global.check_monitors_at_end()) {
+                    Err(PathAbort::Violation { .. }) if global.config.has_lasting_workers => {
+                        global.findings.has_unfinished_job = true;
+                    }
+                    checked => checked?,
+                }
                 global.check_serializable()?;
                 global.check_race()?;
                 global.check_pool()?;

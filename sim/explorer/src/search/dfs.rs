@@ -5,10 +5,10 @@ mod tasks;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::MemoMode;
-use rowlock_model::Property;
 use rowlock_model::finding::Finding;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
+use rowlock_model::{Property, work};
 
 use self::tasks::Member;
 use super::outcomes::OutcomeSet;
@@ -24,6 +24,9 @@ use crate::state::visited::{Arrival, SleepSetId, Visit, Visited};
 
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
+
+/// The number of transitions that take as long as one [step](work) of a check of programs.
+const TRANSITIONS_PER_STEP: u64 = 50;
 
 /// The minimum number of states explored after the first violation to find a smaller
 /// counterexample.
@@ -50,6 +53,8 @@ pub(crate) struct SearchResult {
     pub(crate) graph: StateGraph,
     /// The resource limit that was reached, if any.
     pub(crate) stopped: Option<String>,
+    /// Whether that limit is the [allowance](work::Allowance) of a search of programs.
+    pub(crate) is_out_of_budget: bool,
     /// The unsupported feature that stopped the search, if any.
     pub(crate) unsupported: Option<Unsupported>,
     /// All outcomes, if they were requested.
@@ -256,6 +261,15 @@ impl<'a> Search<'a> {
                     self.global.undo_to(mark);
                 }
                 continue;
+            }
+            if self.global.config.has_programs {
+                if work::is_exhausted() {
+                    self.result.is_out_of_budget = true;
+                    self.result.stopped = Some(String::new());
+                    return Ok(());
+                }
+                let transitions = self.result.transitions;
+                work::charge(transitions.is_multiple_of(TRANSITIONS_PER_STEP).into());
             }
             let choice = self.choices[frame.next];
             frame.next += 1;

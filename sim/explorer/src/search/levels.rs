@@ -1,41 +1,27 @@
 //! Searches external programs in *levels*: first without delays, and then with one more delay per
 //! run in each level. A *delay* is a pause of a program, or a statement that is held back.
 //!
-//! Starting a program is far more expensive than exploring a state. The levels beyond the required
-//! one may therefore start the programs only a limited number of times.
-//!
 //! A pause normally ends at a known deadline, such as the end of a lease. If the data-flow analysis
 //! cannot derive a deadline, each pause is also tried with its maximum length, which multiplies the
-//! cost of a level. That cost alone must not prevent the next level, because the bugs that are
-//! found would then depend on how the SQL of a lease is written. A level that is too expensive is
-//! therefore still searched for a violation, but only with the pauses that end at known deadlines.
-
-use std::ops::ControlFlow;
+//! cost of a level. Each level therefore begins with the pauses that end at known deadlines, so that
+//! the budget is spent on the likeliest violations first.
 
 use rowlock_engine::interrupt;
-use rowlock_model::Property;
+use rowlock_model::fault::FaultKind;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::scope::{DelayLevel, duration_text};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::{Property, work};
 
 use super::pauses::LongestPause;
 use super::replay::ReplayResult;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::program::{ExternalProgram, ProcessSpec};
-use crate::progress::{OnProgress, Progress};
-
-/// The number of delays per run that is always explored if the bounds do not specify one. A delay
-/// is a pause of a program, or a statement that is held back while later ones overtake it.
-const REQUIRED_DELAYS: u32 = 1;
-
-/// The budget that is shared by all searches with more delays than are required: how often each
-/// external program may be started, and how many states may be visited.
-const OPTIONAL_RUNS: u64 = 32;
-const OPTIONAL_STATES: u64 = 200_000;
+use crate::progress::OnProgress;
 
 /// How often each external program may be started again in the search for a smaller counterexample.
 pub(crate) const MINIMIZE_RUNS: u64 = 16;
@@ -50,19 +36,16 @@ const SHORTER_ADVANCES: [i64; 15] = [
 type Pass<'a, T> =
     dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
 
-/// Returns whether the search with one more delay per run is unlikely to finish within the
-/// remaining budget. Both arguments are pairs of program runs and states: what the last search has
-/// used, and what is left.
-///
-/// Each additional delay makes a search several times as expensive, and a search that cannot finish
-/// is wasted.
-fn is_next_too_costly((runs, states): (u64, u64), spare: (u64, u64)) -> bool {
-    2 * runs > spare.0 || 4 * states > spare.1
+fn has_passed(exploration: &Exploration) -> bool {
+    matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_))
 }
 
-fn is_finding(exploration: &Exploration) -> bool {
-    let verdict = &exploration.verdict;
-    verdict.violation().is_some() || matches!(verdict, Verdict::Unsupported(_))
+/// Records that the [allowance](work::Allowance) has ended a search, unless a program has already
+/// made the search incomplete, so that more steps would not finish it.
+pub(crate) fn note_spent_budget(exploration: &mut Exploration) {
+    if !exploration.leftovers.iter().any(Leftover::rules_out_holds) {
+        exploration.add_leftovers([Leftover::budget()]);
+    }
 }
 
 /// Returns whether a search is incomplete because it has reached a limit.
@@ -114,29 +97,6 @@ impl ActiveExploration {
         (result, is_cut_short)
     }
 
-    /// Calls `body` while each external program may be started at most `runs` more times, as in
-    /// [`with_more_runs`](Self::with_more_runs), and each search is stopped once it reports more
-    /// than `states` states. Returns the result of `body`, and whether either limit cut it short.
-    fn within<R>(
-        &mut self,
-        (runs, states): (u64, u64),
-        progress: &mut OnProgress<'_>,
-        body: impl FnOnce(&mut Self, &mut OnProgress<'_>) -> R,
-    ) -> (R, bool) {
-        let mut is_too_large = false;
-        let mut limited = |report: &Progress| {
-            progress(report)?;
-            is_too_large |= report.states > states;
-            if report.states > states {
-                ControlFlow::Break(format!("limit of {states} states"))
-            } else {
-                ControlFlow::Continue(())
-            }
-        };
-        let (result, is_cut_short) = self.with_more_runs(runs, |run| body(run, &mut limited));
-        (result, is_cut_short || is_too_large)
-    }
-
     /// Sets the number of delays per run for the following searches, and passes on to them what is
     /// currently known about how each program uses the time. A delay is a pause of a program, or a
     /// statement that is held back while later ones overtake it.
@@ -155,7 +115,7 @@ impl ActiveExploration {
 
     /// Repeats the recorded runs of the external programs with pauses, to find out which pauses
     /// change their behavior. Returns whether this has revealed something that the last search did
-    /// not take into account.
+    /// not take into account, or has run out of steps, which the next search then reports.
     fn examine_time_use(&mut self) -> bool {
         let max_delay = self.global.max_delay_micros();
         let mut is_new = false;
@@ -166,30 +126,25 @@ impl ActiveExploration {
         {
             is_new |= program.examine_time_use(max_delay, &mut *self.global.db);
         }
-        is_new
+        is_new || work::is_exhausted()
     }
 
     /// Searches with no delays, and then with one more delay per run each time. A delay is a pause
     /// of a program, or a statement that is held back. For each number of delays, or
     /// *level*, `search` is called [once per bound on preemptions](Self::in_passes).
     ///
-    /// This ends at a violation, at the user's bound on delays, when further delays cannot add any
-    /// behavior, or when the next level would be too expensive. Returns the result of the last
-    /// level that has finished.
+    /// This ends at a violation, at a limit, at the bound on delays, which is 1 by default, or when
+    /// further delays cannot add any behavior. Returns the result of the last level.
     pub(super) fn in_levels<T: AsMut<Exploration>>(
         &mut self,
         progress: &mut OnProgress<'_>,
         search: &mut Pass<'_, T>,
     ) -> Result<T, ExploreError> {
-        let required = self.bounds.delays.unwrap_or(REQUIRED_DELAYS);
-        let mut spare = (OPTIONAL_RUNS, OPTIONAL_STATES);
+        let required = self.bounds.delays.unwrap_or(1);
         self.begin_level(0);
-        let mut runs = self.program_runs();
-        let mut earlier_states = 0;
         let mut found = self.in_passes(&mut |run| search(run, progress))?;
         for level in 0.. {
             let last = found.as_mut();
-            let new_runs = self.program_runs() - runs;
             match &mut last.verdict {
                 Verdict::Holds | Verdict::Vacuous(_) => {}
                 Verdict::Incomplete(reason) if level > 0 => {
@@ -218,55 +173,22 @@ impl ActiveExploration {
                 is_exhaustive: !has_more,
                 omits_pauses: required > 0 && reads_clock && !self.global.is_time_measured(),
             });
-            if !has_more {
+            if !has_more || level >= required {
                 break;
             }
-            if level > required {
-                spare.0 = spare.0.saturating_sub(new_runs);
-                spare.1 = spare.1.saturating_sub(last.counts.states);
-            }
-            let states = last.counts.states;
-            if level >= required && self.bounds.delays.is_some() {
-                break;
-            }
-            if level >= required && is_next_too_costly((new_runs, states), spare) {
-                // Estimates the program runs that a part of this level needs, assuming that the new
-                // runs are proportional to the new states.
-                let runs_for = |part: u64| {
-                    new_runs * part.saturating_sub(earlier_states)
-                        / states.saturating_sub(earlier_states).max(1)
-                };
-                match self.seek_at_deadlines(level, runs_for, spare, progress, search)? {
-                    Some(next) => found = next,
-                    None => last.counts.program_runs = self.program_runs(),
-                }
-                break;
-            }
-            earlier_states = states;
-            runs = self.program_runs();
             self.begin_level(level + 1);
             let mut passes = |run: &mut Self, progress: &mut OnProgress<'_>| {
                 let refusals = run.refusals();
                 run.in_passes(&mut |run| {
                     let mut found = search(run, progress)?;
-                    if run.refusals() > refusals && !is_finding(found.as_mut()) {
-                        let spent = Leftover::new(LeftoverKind::Budget, "limit on program runs");
+                    if run.refusals() > refusals {
+                        let spent = Leftover::new(LeftoverKind::Limit, "limit on program runs");
                         found.as_mut().add_leftovers([spent]);
                     }
                     Ok(found)
                 })
             };
-            let (next, is_cut_short) = if level < required {
-                (self.until_examined(level + 1, progress, &mut passes), false)
-            } else {
-                self.within(spare, progress, passes)
-            };
-            let mut next = next?;
-            if is_cut_short && !is_finding(next.as_mut()) {
-                found.as_mut().counts.program_runs = self.program_runs();
-                break;
-            }
-            found = next;
+            found = self.until_examined(level + 1, progress, &mut passes)?;
         }
         for program in self.programs() {
             program.note_server(&*self.global.db);
@@ -282,46 +204,6 @@ impl ActiveExploration {
         Ok(found)
     }
 
-    /// Looks for a violation with `level + 1` delays when a full search with that many would be too
-    /// expensive. Pauses end only at known deadlines, and are not also tried with their maximum
-    /// length.
-    ///
-    /// To predict the cost, it first repeats the search with `level` delays in the same way.
-    /// `runs_for` estimates the number of program runs from that search's number of states, and
-    /// `spare` is the remaining budget of runs and states. A result is returned only if it has a
-    /// violation or an unsupported feature, since a passing result would not cover all runs with
-    /// that many delays.
-    fn seek_at_deadlines<T: AsMut<Exploration>>(
-        &mut self,
-        level: u32,
-        runs_for: impl Fn(u64) -> u64,
-        spare: (u64, u64),
-        progress: &mut OnProgress<'_>,
-        search: &mut Pass<'_, T>,
-    ) -> Result<Option<T>, ExploreError> {
-        if !self.global.is_time_measured() {
-            return Ok(None);
-        }
-        let mut search_level = |run: &mut Self, level: u32, budget: (u64, u64)| {
-            run.begin_level(level);
-            run.global.config.has_longest_pauses = false;
-            let (found, is_cut_short) = run.within(budget, progress, |run, progress| {
-                run.in_passes(&mut |run| search(run, progress))
-            });
-            run.global.config.has_longest_pauses = true;
-            found.map(|found| (found, is_cut_short))
-        };
-        // The programs have already been recorded for this number of delays, so no new runs are
-        // needed.
-        let (mut part, is_cut_short) = search_level(self, level, (0, spare.1 / 4))?;
-        let states = part.as_mut().counts.states;
-        if is_cut_short || is_next_too_costly((runs_for(states), states), spare) {
-            return Ok(None);
-        }
-        let (mut next, _) = search_level(self, level + 1, spare)?;
-        Ok(is_finding(next.as_mut()).then_some(next))
-    }
-
     /// Runs `search` with `level` delays, and repeats it for as long as it passes and its new runs
     /// reveal another way in which a program depends on the time.
     fn until_examined<T: AsMut<Exploration>>(
@@ -330,12 +212,20 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
         search: &mut Pass<'_, T>,
     ) -> Result<T, ExploreError> {
+        if self.global.is_time_measured() {
+            self.global.config.has_longest_pauses = false;
+            let at_deadlines = search(self, progress);
+            self.global.config.has_longest_pauses = true;
+            let mut at_deadlines = at_deadlines?;
+            if !has_passed(at_deadlines.as_mut()) {
+                return Ok(at_deadlines);
+            }
+            self.begin_level(level);
+        }
         loop {
             let mut found = search(self, progress)?;
             let last = found.as_mut();
-            if !matches!(last.verdict, Verdict::Holds | Verdict::Vacuous(_))
-                || !self.examine_time_use()
-            {
+            if !has_passed(last) || !self.examine_time_use() {
                 last.counts.program_runs = self.program_runs();
                 return Ok(found);
             }
@@ -370,14 +260,16 @@ impl ActiveExploration {
                 found
                     .notes
                     .extend(self.programs().flat_map(ExternalProgram::branch_notes));
-                if let Some(lower) = level.count.checked_sub(1) {
+                if let Some(lower) = level.count.checked_sub(1).filter(|_| !work::is_exhausted()) {
                     let note = Note::hint(
                         "each allowed delay multiplies the number of runs; for a faster check that \
-                         covers less, set ",
+                         covers less, ",
                     );
+                    let mut fewer = self.bounds.clone();
+                    fewer.allow(FaultKind::Delay, Some(lower));
                     found
                         .notes
-                        .push(note.setting(Setting::DelayBound, format!(" to {lower}")));
+                        .push(note.setting_to(Setting::Faults, &fewer.fault_list(), ""));
                 }
             }
             _ => {}

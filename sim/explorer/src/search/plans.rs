@@ -16,7 +16,9 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::scope::BoundKind;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
+use rowlock_model::work;
 
+use super::levels::note_spent_budget;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::progress::{OnProgress, Progress};
@@ -117,6 +119,13 @@ impl ActiveExploration {
             {
                 exploration.verdict = stopped_with(limit, plan);
                 exploration.notes.clear();
+                return Ok(());
+            }
+            if self.global.config.has_programs
+                && work::is_exhausted()
+                && !found.as_ref().is_ok_and(is_violated)
+            {
+                note_spent_budget(exploration);
                 return Ok(());
             }
             coverage.states += found.as_ref().map_or(0, |found| found.counts.states);

@@ -245,7 +245,19 @@ impl GlobalState {
         }
         let mut budget = self.state.budget;
         *counter(&mut budget) -= 1;
+        match fault {
+            Some(Fault::Crash | Fault::Kill | Fault::Loss) => self.note_fault(&mut budget),
+            // A reply that overtakes another takes no time, so it excuses nothing.
+            Some(Fault::Delay) => self.findings.has_fault = true,
+            _ => {}
+        }
         self.set_budget(budget);
+    }
+
+    /// Records a crash, a lost connection or a pause in `budget`, which the caller is about to set.
+    pub(super) fn note_fault(&mut self, budget: &mut Budget) {
+        self.findings.has_fault = true;
+        budget.has_fault |= self.config.has_lasting_workers;
     }
 
     /// Stores in `effects` which pending request of `process` the current step sends or completes,

@@ -75,6 +75,11 @@ pub(crate) struct Config {
     /// only until the known deadlines. This applies only if some code computes with the time, so
     /// that it may have a deadline that is not known.
     pub(crate) has_longest_pauses: bool,
+    /// See [`Explorer::of_lasting_workers`](crate::Explorer::of_lasting_workers).
+    pub(crate) has_lasting_workers: bool,
+    /// In the live mode, the highest number of a job that a fault may have affected. The jobs up to
+    /// that one may be handled again.
+    pub(crate) excused_jobs: u32,
     /// Whether the bounds allow a fault that can interrupt a process: a crash, a terminated session,
     /// a lost connection or a cancellation.
     pub(crate) has_faults: bool,

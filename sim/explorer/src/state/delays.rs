@@ -514,6 +514,9 @@ impl GlobalState {
         } else {
             pausing.clear();
         }
+        if !pausing.is_empty() {
+            self.note_fault(&mut budget);
+        }
         let steps = grid_steps(by.unsigned_abs());
         self.set_budget(budget);
         for process in 0..self.state.processes.len() {

@@ -114,7 +114,7 @@ pub(crate) struct Timer {
 }
 
 /// The numbers of faults, clock advances, preemptions and delays that the current run may still
-/// use. The last two fields instead record the server timeouts that it has reached.
+/// use. The last three fields instead record what has happened in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -130,6 +130,9 @@ pub(crate) struct Budget {
     /// Whether a process has failed or stopped on the error of a timeout that `timeouts` counts.
     /// The end of such a run is not checked, because a timeout can make any process fail.
     pub(crate) has_given_up: bool,
+    /// Whether the run has had a fault that excuses the repetition of a job. It is recorded only
+    /// for [workers that keep running](crate::Explorer::of_lasting_workers).
+    pub(crate) has_fault: bool,
 }
 
 /// The previous state of a process or connection, with its index and hash. Nearly every step
@@ -425,6 +428,8 @@ impl GlobalState {
             max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
             time_use: vec![TimeUse::default(); specs.len()],
             has_longest_pauses: true,
+            has_lasting_workers: false,
+            excused_jobs: 0,
             has_faults: [bounds.crashes, bounds.kills, bounds.drops, bounds.cancels] != [0; 4],
             has_clock_budget: bounds.clock > 0,
             has_default_clock: false,
@@ -981,7 +986,7 @@ impl Budget {
             self.cancels,
             self.preemptions,
             self.delays,
-            self.timeouts << 1 | u32::from(self.has_given_up),
+            self.timeouts << 2 | u32::from(self.has_fault) << 1 | u32::from(self.has_given_up),
         ];
         let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
         part(0)

@@ -98,6 +98,13 @@ pub(crate) struct Findings {
     pub(crate) has_timed_out_script: bool,
     /// Whether a client has waited because all server connections of the pooler were in use.
     pub(crate) has_exhausted_pool: bool,
+    /// Whether some run has had a delay, a crash or a lost connection.
+    pub(crate) has_fault: bool,
+    /// Whether [lasting workers](crate::Explorer::of_lasting_workers) have all stopped while an end
+    /// condition was not met.
+    pub(crate) has_unfinished_job: bool,
+    /// The number of the last job that was handled again.
+    pub(crate) repeated_job: Option<u32>,
     /// For each monitor, whether it has returned `MonitorResult::Happened`, which means that the
     /// event that must occur in some run has occurred.
     pub(crate) occurred: Vec<bool>,
@@ -125,6 +132,10 @@ impl Findings {
             has_timed_out_cycle,
             has_timed_out_script,
             has_exhausted_pool,
+            has_fault,
+            has_unfinished_job,
+            // Only programs handle jobs, and their search has one thread.
+            repeated_job: _,
             occurred,
             has_counted,
         } = self;
@@ -144,6 +155,8 @@ impl Findings {
             has_timed_out_cycle,
             has_timed_out_script,
             has_exhausted_pool,
+            has_fault,
+            has_unfinished_job,
         ]
         .into_iter()
         .chain(occurred)

@@ -68,6 +68,10 @@ pub enum MonitorResult {
     Happened,
     /// The property is violated, with a description of the violation.
     Violated(String),
+    /// The job with this number was handled again. That violates the property, with this
+    /// description, unless a fault has struck since the job was added.
+    #[doc(hidden)]
+    Repeated(u32, String),
     /// A query issued by the monitor failed.
     Failed(DbError),
 }

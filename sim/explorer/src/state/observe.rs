@@ -157,6 +157,12 @@ impl GlobalState {
             if let Some(sql) = stopped {
                 interrupt::attribute(|| describe_query(self.monitors[at].name(), &sql));
             }
+            if let MonitorResult::Repeated(job, _) = result {
+                self.findings.repeated_job = Some(job);
+                if self.state.budget.has_fault || job <= self.config.excused_jobs {
+                    continue;
+                }
+            }
             self.findings.has_counted[at] |= after != state;
             self.set_monitor(at, after);
             self.handle_monitor_result(at, result)?;
@@ -177,7 +183,7 @@ impl GlobalState {
         match result {
             MonitorResult::Ok => {}
             MonitorResult::Happened => self.findings.occurred[at] = true,
-            MonitorResult::Violated(detail) => {
+            MonitorResult::Violated(detail) | MonitorResult::Repeated(_, detail) => {
                 return Err(PathAbort::violation(self.monitors[at].property(), detail));
             }
             MonitorResult::Failed(error) => {

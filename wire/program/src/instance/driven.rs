@@ -74,6 +74,7 @@ impl Instance {
 
 impl Driven for Instance {
     fn give(&mut self, input: Input<'_>) {
+        rowlock_model::work::charge(1);
         self.backoff.note_input();
         match input {
             Input::Send(connection, bytes) => self.send(connection, bytes),

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use rowlock_engine::database::Engine;
 use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::TimeUse;
+use rowlock_model::work;
 use rowlock_program::unix_time::UnixTime;
 
 use super::effects::{effects, kind_of};
@@ -184,10 +185,12 @@ impl Recording {
             return false;
         }
         self.time.measures_time |= self.has_sharing(|s| matches!(s, Sharing::Concrete(_)));
-        while let Some(path) = self.next_history_to_delay() {
+        while !work::is_exhausted()
+            && let Some(path) = self.next_history_to_delay()
+        {
             self.delay_every_input(server, &path, max_delay);
         }
-        if self.time.measures_time {
+        if self.time.measures_time && !work::is_exhausted() {
             for (path, late) in self.paused_histories() {
                 self.time.has_more |= self.vary(server, &path, late, max_delay / SECOND).is_none();
             }

@@ -7,18 +7,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::fault::{FaultTable, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{DbError, Property};
+use rowlock_model::{DbError, ErrorClass, Property, work};
 
 use super::evidence::{Evidence, REPETITIONS_MAX};
 use super::places::{self, Place};
 use super::plan::{
-    Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
+    Arrival, Fault, Injection, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
 use super::statements::Statements;
 use super::submission::{Recovery, Submission};
+use super::sweep::Strike;
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
 use crate::property::check::PropertyChecker;
@@ -55,6 +57,8 @@ pub(super) enum Outcome {
     CutOff,
     /// The episode has reached the maximum number of steps.
     TooLong,
+    /// The check has no steps left. The value is the end condition that was not met yet, if any.
+    OutOfBudget(Option<Property>),
 }
 
 /// An injected delay that is still in progress: either a worker is paused, or the reply to its
@@ -62,7 +66,7 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay {
     pub(super) process: usize,
-    since: i64,
+    pub(super) since: i64,
     pub(super) until: i64,
 }
 
@@ -94,7 +98,7 @@ impl InjectedFault {
         let needed = self
             .last_event
             .map_or(SETTLING, |at| at - since + 10 * SECOND);
-        (self.fault.kind.is_delay() && 2 * needed < until.unwrap_or(end_micros) - since)
+        (self.fault.injection.is_delay() && 2 * needed < until.unwrap_or(end_micros) - since)
             .then_some(needed)
     }
 }
@@ -105,6 +109,14 @@ impl InjectedFault {
 pub(super) struct Deployment {
     /// When each worker that is not running is to start.
     pub(super) starts: BTreeMap<usize, i64>,
+    /// The workers that have exited because they found no more work, and have not started again.
+    exited: BTreeSet<usize>,
+    /// The number of jobs that have been added.
+    pub(super) jobs: u32,
+    /// The highest number of a job that a worker may have been handling while a timer was late.
+    pub(super) delayed_jobs: u32,
+    /// The length of the path at the first tolerated repetition of a job.
+    pub(super) first_repetition: Option<usize>,
     /// The process that adds the jobs.
     pub(super) producer: Option<usize>,
     submission: Submission,
@@ -138,7 +150,11 @@ pub(super) struct Deployment {
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) counts: LiveCounts,
-    pub(super) places: BTreeSet<Place>,
+    pub(super) faults: FaultTable,
+    /// The distinct places, in the order in which they were first seen.
+    pub(super) places: Vec<Place>,
+    /// What became of the fault of the latest episode.
+    pub(super) strike: Strike,
     pub(super) steps: u64,
     /// For how long the workers kept running after their last job in the episode that waits the
     /// longest, in microseconds. See [`Deployment::idle_micros`].
@@ -171,7 +187,16 @@ pub(super) struct Episode<'a> {
     pub(super) last_arrival: i64,
     pub(super) delay: Option<Delay>,
     /// The fault that is planned for this episode, or `None` once it has been injected.
-    fault: Option<Fault>,
+    pub(super) fault: Option<Fault>,
+    /// The time at which a worker starts [late](Fault::has_late_rival).
+    pub(super) late_start: Option<i64>,
+    /// Whether a program that [runs once](Plan::runs_once) has failed because of a delay. A delay
+    /// can make any program time out, so the rest of such a run is not checked.
+    has_timed_out: bool,
+    /// The worker that runs alone until it has to wait. See [`Wakener::SamePlace`].
+    favored: Option<usize>,
+    /// The number of jobs that earlier episodes have added.
+    earlier_jobs: u32,
     sampler: Sampler,
 }
 
@@ -190,6 +215,16 @@ impl Deployment {
                 .find(|p| job_step(global, *p).is_some()),
             ..Deployment::default()
         }
+    }
+
+    /// Postpones the start of one worker until near the end of the pause `fault`, and returns the
+    /// new time. The first instance of the program that is to be paused starts as usual.
+    fn postpone_rival(&mut self, global: &GlobalState, fault: Fault) -> Option<i64> {
+        let mut actors = global.config.actors.iter();
+        let paused = actors.position(|actor| actor.trie == fault.place.program)?;
+        let (_, due) = self.starts.iter_mut().rfind(|(at, _)| **at != paused)?;
+        *due = global.db.now_micros() + fault.length - SETTLING.min(fault.length / 4);
+        Some(*due)
     }
 
     /// Returns whether it is unknown if the last job has been added, so that no later state of this
@@ -222,7 +257,15 @@ impl<'a> Episode<'a> {
     ) -> Episode<'a> {
         let now = global.db.now_micros();
         deployment.evidence.has_jobs |= deployment.producer.is_none();
+        // The faults of earlier episodes do not excuse the repetition of a new job.
+        global.config.excused_jobs = global.config.excused_jobs.min(deployment.jobs);
+        tally.strike = Strike::Unreached;
+        let with_rival = plan.fault.filter(|fault| fault.has_late_rival);
         Episode {
+            late_start: with_rival.and_then(|fault| deployment.postpone_rival(global, fault)),
+            has_timed_out: false,
+            favored: None,
+            earlier_jobs: deployment.jobs,
             waiting: Waiting::new(now),
             global,
             checks,
@@ -252,6 +295,12 @@ impl<'a> Episode<'a> {
             if self.deployment.has_job_in_doubt() {
                 return Ok(Outcome::JobInDoubt);
             }
+            if self.has_timed_out {
+                return Ok(Outcome::Done);
+            }
+            if work::is_exhausted() {
+                return Ok(Outcome::OutOfBudget(self.waiting.unmet_condition()));
+            }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
                 self.end_delay();
             }
@@ -266,6 +315,13 @@ impl<'a> Episode<'a> {
                     have_acted.contains(&worker) && self.is_catching_up(worker)
                 })
             });
+            let favored = self.favored;
+            let is_favored = |choice: &Choice| self.global.process_of(*choice) == favored;
+            if favored.is_some() && enabled.iter().any(is_favored) {
+                enabled.retain(is_favored);
+            } else {
+                self.favored = None;
+            }
             let patience = if self.deployment.is_busy {
                 BUSY_STEPS.1
             } else {
@@ -280,6 +336,7 @@ impl<'a> Episode<'a> {
                 next => {
                     busy_steps = 0;
                     have_acted.clear();
+                    self.favored = None;
                     self.deployment.is_busy = next.is_some();
                     if let Some(outcome) = self.wait(has_steps)? {
                         return Ok(outcome);
@@ -306,7 +363,10 @@ impl<'a> Episode<'a> {
     /// Returns whether a process is currently stopped by an injected pause. It then takes no step,
     /// and its timers do not fire.
     pub(super) fn is_paused(&self, process: usize) -> bool {
-        let is_pause = self.plan.fault.is_some_and(|f| f.kind == FaultKind::Pause);
+        let is_pause = self
+            .plan
+            .fault
+            .is_some_and(|f| f.injection == Injection::Pause);
         is_pause && self.delay.is_some_and(|delay| delay.process == process)
     }
 
@@ -446,7 +506,13 @@ impl<'a> Episode<'a> {
         };
         let mut next = job_step(self.global, producer);
         self.arrivals.pop_front();
-        self.tally.counts.jobs += u64::from(!self.deployment.submission.has_failed);
+        let is_new = !self.deployment.submission.has_failed;
+        self.tally.counts.jobs += u64::from(is_new);
+        self.deployment.jobs += u32::from(is_new);
+        self.waiting.note_arrival();
+        let soon = self.now() + RESTART_DELAY;
+        let restarts = self.deployment.exited.iter().map(|worker| (*worker, soon));
+        self.deployment.starts.extend(restarts);
         self.deployment.submission = Submission {
             has_met_fault: self.delay.is_some(),
             ..Submission::default()
@@ -487,15 +553,26 @@ impl<'a> Episode<'a> {
         }
         let has_work =
             self.arrivals.len() < self.plan.arrivals.len() || self.plan.arrivals.is_empty();
-        let is_aimed = self.fault.is_some_and(|fault| fault.place.site == site);
+        let is_awaited =
+            |fault: &Fault| fault.wakener == Wakener::SamePlace && self.has_lasting_delay(process);
+        let awaited = self.plan.fault.filter(is_awaited);
+        let is_aimed = self
+            .fault
+            .or(awaited)
+            .is_some_and(|fault| fault.place.site == site);
         if !has_work || !(is_aimed || self.plan.fault.is_none()) {
             return None;
         }
         let place = Place {
+            program: self.global.config.actors[process].trie,
             site,
             previous,
             kind: places::kind(self.global, choice),
         };
+        if awaited.is_some_and(|fault| fault.place == place) {
+            self.favored = self.delay.map(|delay| delay.process);
+            self.end_delay();
+        }
         // If no process adds jobs, the start-up of a worker cannot be distinguished from its work
         // until the first write or event, so earlier steps are not recorded as places. That loses
         // nothing: a fault after the read that finds the first job is equivalent to one before the
@@ -504,20 +581,22 @@ impl<'a> Episode<'a> {
             && self.deployment.commits.is_empty()
             && self.deployment.events.is_empty()
             && !place.is_work();
-        if self.plan.fault.is_none() && !is_starting {
-            self.tally.places.insert(place);
+        if self.plan.fault.is_none() && !is_starting && !self.tally.places.contains(&place) {
+            self.tally.places.push(place);
         }
-        let is_possible = match self.fault?.kind {
-            FaultKind::Crash => self.global.config.actors[process].may_crash,
-            FaultKind::Pause => true,
-            FaultKind::SlowReply => self.hold_step(process).is_some(),
-            FaultKind::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
-            FaultKind::Kill => !self.sessions_in_use(process, connection).is_empty(),
+        let is_possible = match self.fault?.injection {
+            Injection::Crash => self.global.config.actors[process].may_crash,
+            Injection::Pause => true,
+            Injection::SlowReply => self.hold_step(process).is_some(),
+            Injection::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
+            Injection::Kill => !self.sessions_in_use(process, connection).is_empty(),
         };
-        let fault = self
-            .fault
-            .as_mut()
-            .filter(|f| f.place == place && is_possible)?;
+        let fault = self.fault.as_mut().filter(|fault| fault.place == place)?;
+        // This becomes `Hit` once the fault has been injected.
+        self.tally.strike = Strike::Impossible;
+        if !is_possible {
+            return None;
+        }
         if fault.passes > 0 {
             fault.passes -= 1;
             return None;
@@ -552,11 +631,12 @@ impl<'a> Episode<'a> {
         connection: Option<usize>,
     ) -> Result<(), PathAbort> {
         let mut after = None;
-        if fault.kind == FaultKind::SlowReply {
+        if fault.injection == Injection::SlowReply {
             self.hold_reply(process)?;
         }
-        let is_after = fault.is_after && matches!(fault.kind, FaultKind::Crash | FaultKind::Pause);
-        if is_after || fault.kind == FaultKind::SlowReply {
+        let is_after =
+            fault.is_after && matches!(fault.injection, Injection::Crash | Injection::Pause);
+        if is_after || fault.injection == Injection::SlowReply {
             after = Some(self.global.state.path.len());
             self.apply(choice)?;
             if self.global.state.processes[process].phase != Phase::Running {
@@ -574,25 +654,29 @@ impl<'a> Episode<'a> {
         });
         self.waiting.note_disturbance(now);
         self.deployment.submission.has_met_fault = true;
+        self.global.config.excused_jobs = u32::MAX;
+        self.tally.strike = Strike::Hit;
         let counts = &mut self.tally.counts;
-        counts.places_hit.insert(fault.place.digest());
-        let count: &mut FaultCount = match fault.kind {
-            FaultKind::Crash => &mut counts.crashes,
-            FaultKind::Pause => &mut counts.pauses,
-            FaultKind::SlowReply => &mut counts.slow_replies,
-            FaultKind::Drop(_) | FaultKind::Kill => &mut counts.drops,
+        let count: &mut FaultCount = match fault.injection {
+            Injection::Crash => &mut counts.crashes,
+            Injection::Pause => &mut counts.pauses,
+            Injection::SlowReply => &mut counts.slow_replies,
+            Injection::Drop(_) | Injection::Kill => &mut counts.drops,
         };
         count.all += 1;
         count.during_work += u64::from(fault.place.is_work());
         let id = ProcessId(process as u8);
-        match (fault.kind, choice) {
-            (FaultKind::Crash, _) => self.apply(Choice::Crash(id)),
-            (FaultKind::Drop(loss), Choice::Step(_, request)) => {
+        match (fault.injection, choice) {
+            (Injection::Crash, _) => self.apply(Choice::Crash(id)),
+            (Injection::Drop(loss), Choice::Step(_, request)) => {
                 self.apply(Choice::LoseConnection(id, request, loss))
             }
-            (FaultKind::Kill, _) => {
+            (Injection::Kill, _) => {
                 let sessions = self.sessions_in_use(process, connection);
-                let session = sessions[self.sampler.below(sessions.len())];
+                let drawn = sessions[self.sampler.below(sessions.len())];
+                let own = connection.map(|at| SessionId(at as u8));
+                let own = own.filter(|own| !fault.is_after && sessions.contains(own));
+                let session = own.unwrap_or(drawn);
                 self.apply(Choice::Kill(session))
             }
             _ => {
@@ -627,13 +711,16 @@ impl<'a> Episode<'a> {
     /// this kind of step and has lasted for more than 100 ms.
     fn may_end_delay(&mut self, process: usize, cause: Wakener, cases: usize) {
         let is_wakener = self.plan.fault.is_some_and(|fault| fault.wakener == cause);
-        let has_lasted = |delay: Delay| self.now() - delay.since > 100 * MILLISECOND;
-        let is_waiting = self
-            .delay
-            .is_some_and(|d| d.process != process && has_lasted(d));
-        if is_wakener && is_waiting && self.sampler.chance(cases, 4) {
+        if is_wakener && self.has_lasting_delay(process) && self.sampler.chance(cases, 4) {
             self.end_delay();
         }
+    }
+
+    /// Returns whether a worker other than `process` has been delayed for more than 100 ms.
+    fn has_lasting_delay(&self, process: usize) -> bool {
+        self.delay.is_some_and(|delay| {
+            delay.process != process && self.now() - delay.since > 100 * MILLISECOND
+        })
     }
 
     /// Records the request of the last step of a worker. `has_written` says whether the server's count
@@ -681,7 +768,10 @@ impl<'a> Episode<'a> {
         let Some(process) = process.filter(|process| self.is_worker(*process)) else {
             return Ok(());
         };
-        self.track_instance(process, choice);
+        self.track_instance(process, choice)?;
+        if let Some(job) = self.global.findings.repeated_job.take() {
+            self.note_repetition(job);
+        }
         self.record_statement(process, has_written);
         let earlier_events = self.deployment.evidence.events();
         if has_written {
@@ -711,6 +801,24 @@ impl<'a> Episode<'a> {
         self.tally.counts.events += self.deployment.evidence.events();
         self.tally.counts.events -= earlier_events;
         Ok(())
+    }
+
+    /// Records that a job was handled again, and that a fault has excused this.
+    fn note_repetition(&mut self, job: u32) {
+        let Some(injected) = self.deployment.injected_faults.last() else {
+            return;
+        };
+        let (since, until) = injected.period;
+        let pause_ms = (until.unwrap_or(self.now()) - since).unsigned_abs() / 1_000;
+        let injection = injected.fault.injection;
+        let row = self.tally.faults.row(Some(injection.kind()));
+        row.add_repetition(Repetition {
+            // The job of an earlier episode may have been repeated because of an earlier pause.
+            pause_ms: (injection.is_delay() && job > self.earlier_jobs).then_some(pause_ms),
+            example: None,
+        });
+        let steps = self.global.state.path.len();
+        self.deployment.first_repetition.get_or_insert(steps);
     }
 
     /// Records a step of the producer. If the producer has failed in that step, its job is scheduled
@@ -769,7 +877,7 @@ impl<'a> Episode<'a> {
     /// Updates the bookkeeping for a worker after its step `choice`. It records the first error
     /// caused by invalid SQL, counts a timer that had no effect, and schedules a restart if the
     /// worker has crashed or exited.
-    fn track_instance(&mut self, process: usize, choice: Choice) {
+    fn track_instance(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
         let global = &*self.global;
         let error = global.effects.response.as_ref().and_then(|r| r.error());
         if let Some(error) = error.filter(|error| error.is_invalid_sql()) {
@@ -777,24 +885,40 @@ impl<'a> Episode<'a> {
             let first = &mut self.tally.invalid_sql;
             first.get_or_insert_with(|| (Arc::clone(label), error.clone()));
         }
-        // A program that exits when it finds nothing to do is started again for later jobs.
-        let restarts = matches!(choice, Choice::Crash(_))
-            || emitted(global, process, RESTART_EVENT).is_some()
-            || (global.effects.finished && self.deployment.producer.is_some());
-        let now = self.now();
+        let has_lost_session = error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+        let has_failed =
+            matches!(choice, Choice::Crash(_)) || emitted(global, process, RESTART_EVENT).is_some();
+        let has_exited = global.effects.finished && self.deployment.producer.is_some();
         if global.was_silent_timer() {
             *self.waiting.silent_timers.entry(process).or_default() += 1;
         }
+        let last_fault = self.deployment.injected_faults.last();
+        // A worker learns that an idle session has ended only when it next uses that session.
+        if has_lost_session && last_fault.is_some() {
+            self.global.config.excused_jobs = u32::MAX;
+        }
         if matches!(choice, Choice::Step(..)) {
             self.deployment.starts.remove(&process);
+            self.deployment.exited.remove(&process);
         }
-        if restarts {
-            self.deployment.starts.insert(process, now + RESTART_DELAY);
-            self.deployment.evidence.restarted.insert(process);
-            self.waiting.note_restart();
+        if self.plan.runs_once {
+            let is_delayed = last_fault.is_some_and(|last| last.fault.injection.is_delay());
+            self.has_timed_out |= has_failed && is_delayed;
+        } else if has_failed || has_exited {
             if self.delay.is_some_and(|delay| delay.process == process) {
                 self.end_delay();
             }
+            let mut due = self.now() + RESTART_DELAY;
+            if !has_failed {
+                // A program that exits when it finds nothing to do is started again for later jobs.
+                self.check_end()?;
+                self.deployment.exited.insert(process);
+                due = due.max(self.next_visit());
+            }
+            self.deployment.starts.insert(process, due);
+            self.deployment.evidence.restarted.insert(process);
+            self.waiting.note_restart();
         }
+        Ok(())
     }
 }

@@ -1,13 +1,13 @@
-//! The live mode, which tests workers that never exit with random schedules.
+//! The live mode, which tests programs with random schedules where a search cannot cover them all.
 //!
 //! An *episode* consists of a few jobs and at most one fault, and lasts until the jobs are done. A
-//! *series* is a sequence of episodes that the same running workers handle.
+//! *series* is a sequence of episodes with one kind of fault, which the same running workers handle.
 //!
 //! This is simulation testing in the manner of FoundationDB (Zhou et al., SIGMOD 2021, section 4).
 //! No state is remembered and nothing is undone, so the programs start once and handle many jobs.
 //!
 //! * `plan` draws the jobs and the fault of an episode. `places` lists the statements and events at
-//!   which a fault can be injected.
+//!   which a fault can be injected, and `sweep` aims a fault at each of them in turn.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
@@ -20,25 +20,35 @@ mod plan;
 mod statements;
 mod story;
 mod submission;
+mod sweep;
 mod waiting;
 
 use rowlock_engine::interrupt;
 use rowlock_model::Property;
+use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{LiveScope, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
+use rowlock_model::work::{self, Allowance};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
-use self::plan::{Arrival, FINAL_SETTLING, MILLISECOND, Plan, SECOND, Sampler};
-use self::story::KeySteps;
+use self::plan::{
+    Arrival, FINAL_SETTLING, MILLISECOND, Plan, SECOND, SETTLING, Sampler, max_delay,
+};
+use self::story::{KeySteps, NOTABLE_LATENESS};
+use self::sweep::{Strike, Sweep};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::LiveProgram;
 use crate::progress::{OnProgress, Progress};
 use crate::property::check::PropertyKind;
-use crate::state::global::{GlobalMark, PathAbort};
+use crate::state::global::{GlobalMark, PathAbort, Phase};
+
+/// The number of episodes that a series draws at random. The workers then start from the setup again,
+/// which keeps counterexamples short.
+const RANDOM_EPISODES: u32 = 20;
 
 /// How many of the preceding episodes are kept when a counterexample is shrunk. If the failing
 /// episode does not fail on its own, it is run again after the last 1, 2 and then 4 episodes before
@@ -50,7 +60,7 @@ const EARLIER_EPISODES: [usize; 3] = [1, 2, 4];
 /// their new runs apart from the recordings of earlier ones.
 const START_OFFSET: i64 = 100 * MILLISECOND;
 
-/// An independent part of a check of workers that never exit. It is a sequence of random
+/// An independent part of a check of programs. It is a sequence of random
 /// *episodes*, each of which consists of a few jobs and at most one fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
@@ -59,8 +69,15 @@ pub struct Series {
     /// The number that distinguishes this series from the others of the same check. Together with
     /// the seed, it determines the random choices.
     pub number: u32,
-    /// The number of episodes to run, each with a few jobs and at most one fault.
-    pub episodes: u32,
+    /// The kind of all faults of the series, or `None` for a series without faults.
+    pub fault: Option<FaultKind>,
+    /// Whether the faults are aimed at each write and event in turn, instead of at random.
+    pub is_sweep: bool,
+    /// The number of [steps](work) after which the series comes to its end. The episode that is
+    /// under way and the final one use further steps, which only the thread's [`Allowance`] limits.
+    pub steps: u64,
+    /// The number of steps that may be used to shrink a counterexample.
+    pub shrinking_steps: u64,
 }
 
 impl Explorer {
@@ -70,7 +87,7 @@ impl Explorer {
     /// is no such process, the jobs are those of the setup, and each episode starts from the setup
     /// again.
     ///
-    /// Without a violation, the verdict is [`IncompleteReason::Episodes`], even if the workers have
+    /// Without a violation, the verdict is [`IncompleteReason::NoViolation`], even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
     /// of all series whether enough was exercised.
     ///
@@ -96,6 +113,7 @@ impl Explorer {
         found.scope.live = Some(LiveScope {
             seed: series.seed,
             series: Some(series.number),
+            series_steps: series.steps,
         });
         Ok(found)
     }
@@ -114,6 +132,23 @@ struct Failure {
     /// Whether the fault is known to be necessary, because the last episode passed when it was
     /// repeated without it.
     needs_fault: bool,
+    /// The highest number of a job whose repetition was tolerated in this run.
+    excused_jobs: u32,
+    /// Whether the failure is the repetition of a job that late timers may have caused.
+    is_in_doubt: bool,
+}
+
+impl Failure {
+    /// Returns the kind of fault to which the failure is attributed. Late timers count as a delay,
+    /// unless the failure is known to persist with timers that fire on time.
+    fn fault(&self) -> Option<FaultKind> {
+        let injected = self.deployment.injected_faults.last();
+        let is_late = self.deployment.lateness >= NOTABLE_LATENESS
+            && self.wait_micros.is_none()
+            && !self.property.is_stated_as(ONLY_A_FAULT_REPEATS);
+        let kind = injected.map(|injected| injected.fault.injection.kind());
+        kind.or(is_late.then_some(FaultKind::Delay))
+    }
 }
 
 /// Why an episode (a random test with a few jobs and at most one fault) does not pass.
@@ -125,6 +160,8 @@ enum Halt {
     Discarded(Property),
     /// The episode is not counted, because it is unknown whether its last job has been added.
     JobInDoubt,
+    /// The check has run out of steps while no job was unfinished.
+    OutOfBudget,
     Inconclusive(Box<Verdict>),
     Error(Box<ExploreError>),
 }
@@ -148,17 +185,29 @@ struct SeriesRun<'a> {
     /// The number of times that the workers have been started from the setup.
     deployments: i64,
     deployment: Deployment,
+    /// The plan of each episode since the workers last started from the setup, so that the run can
+    /// be repeated. It is empty if the next episode must start from the setup.
+    plans: Vec<Plan>,
+    /// The number of episodes that have begun.
+    begun: u64,
+    /// See [`Plan::runs_once`].
+    runs_once: bool,
     tally: Tally,
 }
 
 impl<'a> SeriesRun<'a> {
     fn new(run: &'a mut ActiveExploration, limits: &'a Limits) -> SeriesRun<'a> {
         let sizes = run.global.tries.iter().map(|trie| trie.len()).collect();
+        let deployment = Deployment::new(&run.global);
         SeriesRun {
             initial: (run.global.mark(), sizes),
             start_micros: run.global.db.now_micros(),
             deployments: 0,
-            deployment: Deployment::new(&run.global),
+            // The first episode shows whether this is so.
+            runs_once: deployment.producer.is_none(),
+            deployment,
+            plans: Vec::new(),
+            begun: 0,
             tally: Tally::default(),
             run,
             limits,
@@ -178,9 +227,11 @@ impl<'a> SeriesRun<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<(Exploration, KeySteps), ExploreError> {
         self.run.global.config.recording = true;
-        let mut plans = Vec::new();
-        let halt = self.run_episodes(series, &mut plans, progress).err();
-        let tally = std::mem::take(&mut self.tally);
+        let halt = self.run_episodes(series, progress).err();
+        if halt.is_none() {
+            self.keep_repetition(series.fault)?;
+        }
+        let mut tally = std::mem::take(&mut self.tally);
         let has_violation = matches!(halt, Some(Halt::Failed(_)));
         let mut notes = Vec::from_iter(self.programs().flat_map(|p| p.notes(has_violation)));
         notes.extend(tally.discarded.as_ref().map(|property| {
@@ -223,7 +274,12 @@ impl<'a> SeriesRun<'a> {
         let verdict = match halt {
             Some(Halt::Error(error)) => return Err(*error),
             Some(Halt::Failed(failure)) => {
+                let allowance = Allowance::part(series.shrinking_steps);
+                let plans = std::mem::take(&mut self.plans);
                 let failure = self.shrink(*failure, plans)?;
+                drop(allowance);
+                tally.faults.row(failure.fault()).violated = Some(failure.property.clone());
+                self.run.global.config.excused_jobs = failure.excused_jobs;
                 self.run.global.undo_to(self.initial.0);
                 let violation = self.run.counterexample(&failure.path)?;
                 let episode = tally.counts.episodes;
@@ -234,25 +290,27 @@ impl<'a> SeriesRun<'a> {
                 violation.into()
             }
             Some(Halt::Inconclusive(verdict)) => *verdict,
-            None | Some(Halt::Discarded(_) | Halt::JobInDoubt) => match invalid_sql {
-                Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
-                None if 2 * punctual_episodes < u64::from(series.episodes) => Verdict::stopped(
-                    "most random runs (episodes) were not counted, because Rowlock had delayed \
+            None | Some(Halt::Discarded(_) | Halt::JobInDoubt | Halt::OutOfBudget) => {
+                match invalid_sql {
+                    Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
+                    None if tally.discarded.is_some() && 2 * punctual_episodes < self.begun => {
+                        Verdict::stopped(
+                            "most random runs (episodes) were not counted, because Rowlock had delayed \
                      the workers' timers by more than the maximum delay; raise `--max-delay` or \
                      `max_delay`, and allow at least one delay",
-                ),
-                None => Verdict::Incomplete(IncompleteReason::Episodes {
-                    count: tally.counts.episodes,
-                    seed: series.seed,
-                }),
-            },
+                        )
+                    }
+                    None => Verdict::Incomplete(IncompleteReason::NoViolation(
+                        "no violation".to_owned(),
+                    )),
+                }
+            }
         };
         if verdict.is_clean_sample() {
             notes.extend(tally.idle_micros.map(later_deadlines));
         }
         self.run.global.undo_to(self.initial.0);
         let mut live = tally.counts;
-        live.places = tally.places.iter().map(|place| place.digest()).collect();
         live.occurred = self.occurred().collect();
         live.queries = self.run.property_facts(&tally.statements.sent).queries;
         let committed = self.run.query_coverage(&tally.statements.committed);
@@ -270,6 +328,7 @@ impl<'a> SeriesRun<'a> {
         let mut found = Exploration::new(verdict, self.run.scope.clone());
         found.counts = counts;
         found.notes = notes;
+        found.faults = tally.faults;
         found.add_leftovers(leftover);
         Ok((found, key_steps))
     }
@@ -286,60 +345,174 @@ impl<'a> SeriesRun<'a> {
         names.chain(monitors.map(|(monitor, _)| monitor.name().to_owned()))
     }
 
-    /// Draws and runs the episodes of a series, and returns an error for the first one that fails
-    /// or cannot finish. Afterward, `plans` holds the plan of each episode since the workers last
-    /// started from the setup, so that the run can be repeated.
-    fn run_episodes(
-        &mut self,
-        series: Series,
-        plans: &mut Vec<Plan>,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<(), Halt> {
-        let mut sampler = Sampler::new(series.seed, series.number.into());
+    /// Runs the episodes of a series, and returns an error for the first one that fails or cannot
+    /// finish.
+    ///
+    /// One episode lets the workers run for more than a simulated day. If a process adds the jobs, it
+    /// is the last, which reveals the late effects of earlier faults. Otherwise it is the first,
+    /// which finds all the statements and events at which later faults can be injected.
+    fn run_episodes(&mut self, series: Series, progress: &mut OnProgress<'_>) -> Result<(), Halt> {
+        let end = work::spent().saturating_add(series.steps);
+        let sampler = &mut Sampler::new(series.seed, series.number.into());
         let has_producer = self.deployment.producer.is_some();
-        for number in 1..=series.episodes {
-            let is_spoiled = self.deployment.exceeds_bounds || self.deployment.has_job_in_doubt();
-            if number == 1 || !has_producer || is_spoiled {
-                self.forget();
-                self.deploy()?;
-                plans.clear();
-            }
-            let bounds = &self.run.bounds;
-            let mut plan = Plan::draw(&mut sampler, bounds, &self.tally.places, has_producer);
-            // One episode of each series lets the workers run for more than a simulated day. If a
-            // process adds the jobs, it is the last episode, which reveals the late effects of
-            // earlier faults. Otherwise it is the first, which finds all the statements and events
-            // at which later faults can be injected.
-            let thorough = if has_producer { series.episodes } else { 1 };
-            if number == thorough {
-                plan.settling = FINAL_SETTLING;
-            }
-            let result = self.episode(&plan);
-            if number == thorough {
-                // A discarded episode has shown nothing about any deadline.
-                self.tally.idle_micros = match result {
-                    Ok(()) => self.deployment.idle_micros,
-                    Err(_) => Some(0),
-                };
-            }
-            plans.push(plan);
-            let has_ended = matches!(result, Ok(()) | Err(Halt::Failed(_)));
-            self.tally.counts.episodes += u64::from(has_ended);
-            match result {
-                // In these two cases, the next episode starts from the setup.
-                Err(Halt::Discarded(property)) => self.tally.discarded = Some(property),
-                Err(Halt::JobInDoubt) => self.tally.jobs_in_doubt += 1,
-                result => result?,
-            }
-            let report = Progress {
-                transitions: self.tally.steps,
-                executions: number.into(),
-                ..Progress::default()
-            };
-            if let Some(reason) = report.report(self.limits.memory_bytes, progress) {
-                return Err(Halt::stopped(reason));
+        let faultless = |sampler: &mut Sampler, jobs, settling| Plan {
+            settling,
+            ..Plan::orderly(sampler, jobs, None)
+        };
+        if has_producer {
+            self.play(Plan::orderly(sampler, 1, None), progress)?;
+            // What the workers do only at their start cannot be the place of a later fault.
+            self.tally.places.clear();
+            self.play(faultless(sampler, 2, SETTLING), progress)?;
+        } else {
+            self.play(faultless(sampler, 0, FINAL_SETTLING), progress)?;
+            let mut processes = self.run.global.state.processes.iter();
+            self.runs_once = processes.all(|process| process.phase != Phase::Running);
+        }
+        match series.fault {
+            Some(kind) if series.is_sweep => self.sweep(kind, end, sampler, progress)?,
+            kind => {
+                for _ in (0..RANDOM_EPISODES).take_while(|_| work::spent() < end) {
+                    let places = &self.tally.places;
+                    let plan = Plan::draw(sampler, kind, &self.run.bounds, places, has_producer);
+                    self.play(plan, progress)?;
+                }
             }
         }
+        if has_producer {
+            let last = Plan {
+                awaits_repetition: series.is_sweep,
+                ..faultless(sampler, 1, FINAL_SETTLING)
+            };
+            self.play(last, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Injects a fault of `kind` at each known write and event. Once one has struck, no episode
+    /// begins after the count of steps has reached `end`.
+    fn sweep(
+        &mut self,
+        kind: FaultKind,
+        end: u64,
+        sampler: &mut Sampler,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(), Halt> {
+        let has_producer = self.deployment.producer.is_some();
+        let longest = max_delay(&self.run.bounds);
+        let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
+        let (start, earlier) = (work::spent(), self.begun);
+        let mut result = Ok(());
+        while let Some(fault) = sweep.upcoming()
+            && result.is_ok()
+            && (work::spent() < end || !self.tally.faults.row(Some(kind)).is_checked())
+        {
+            result = self.play(
+                Plan::orderly(sampler, has_producer.into(), Some(fault)),
+                progress,
+            );
+            if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
+                sweep.record(self.tally.strike);
+            }
+        }
+        let row = self.tally.faults.row(Some(kind));
+        (row.points_hit, row.points) = sweep.coverage();
+        let average = (work::spent() - start) / (self.begun - earlier).max(1);
+        self.tally.counts.missing_steps = sweep.remaining() * average.max(1);
+        result
+    }
+
+    /// Runs the next episode of the series, and counts it in the row of its fault.
+    fn play(&mut self, mut plan: Plan, progress: &mut OnProgress<'_>) -> Result<(), Halt> {
+        let Deployment {
+            producer,
+            exceeds_bounds,
+            ..
+        } = self.deployment;
+        if self.plans.is_empty() || producer.is_none() || exceeds_bounds {
+            self.forget();
+            self.deploy()?;
+            self.plans.clear();
+        }
+        plan.runs_once = self.runs_once;
+        plan.is_punctual = self.plans.last().is_some_and(|last| last.is_punctual);
+        self.begun += 1;
+        let mut result = self.episode(&plan);
+        if plan.settling == FINAL_SETTLING && self.deployment.first_repetition.is_none() {
+            // A discarded episode has shown nothing about any deadline.
+            self.tally.idle_micros = result
+                .as_ref()
+                .map_or(Some(0), |()| self.deployment.idle_micros);
+        }
+        let struck = plan.fault.filter(|_| self.tally.strike == Strike::Hit);
+        self.plans.push(plan);
+        if matches!(&result, Err(Halt::Failed(failure)) if failure.is_in_doubt) {
+            result = self.repeat_on_time();
+        }
+        if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
+            self.tally.counts.episodes += 1;
+            self.tally
+                .faults
+                .row(struck.map(|fault| fault.injection.kind()))
+                .episodes += 1;
+        } else {
+            self.tally.strike = Strike::Unreached;
+            self.plans.clear();
+        }
+        match result {
+            Err(Halt::Discarded(property)) => self.tally.discarded = Some(property),
+            Err(Halt::JobInDoubt) => self.tally.jobs_in_doubt += 1,
+            result => result?,
+        }
+        let report = Progress {
+            transitions: self.tally.steps,
+            executions: self.begun,
+            ..Progress::default()
+        };
+        let reason = report.report(self.limits.memory_bytes, progress);
+        reason.map_or(Ok(()), |reason| Err(Halt::stopped(reason)))
+    }
+
+    /// Repeats the current run, in which a job was handled again after late timers, with timers that
+    /// fire on time. If it then passes, the repetition is attributed to a delay.
+    fn repeat_on_time(&mut self) -> Result<(), Halt> {
+        let mut plans = std::mem::take(&mut self.plans);
+        for plan in &mut plans {
+            plan.is_punctual = true;
+        }
+        let result = self.rerun(&plans);
+        self.plans = plans;
+        if matches!(result, Err(Halt::OutOfBudget)) {
+            let reason = "the budget has run out before it was known why a job was handled twice";
+            return Err(Halt::stopped(reason.to_owned()));
+        }
+        if result.is_ok() && max_delay(&self.run.bounds) > 0 {
+            let row = self.tally.faults.row(Some(FaultKind::Delay));
+            row.add_repetition(Repetition::default());
+        }
+        result
+    }
+
+    /// Keeps the current run up to its first tolerated repetition, if it has one, as the example for
+    /// the row of `fault`.
+    fn keep_repetition(&mut self, fault: Option<FaultKind>) -> Result<(), ExploreError> {
+        let Some(steps) = self.deployment.first_repetition else {
+            return Ok(());
+        };
+        let path = self.run.global.state.path[..steps].to_vec();
+        self.run.global.undo_to(self.initial.0);
+        self.run.global.config.excused_jobs = 0;
+        let mut example = self.run.counterexample(&path)?;
+        let injected = self.deployment.injected_faults.iter();
+        let last_fault = injected.map(|fault| fault.after.unwrap_or(fault.step));
+        example
+            .relevant_events
+            .extend(last_fault.filter(|at| *at < steps).max());
+        story::highlight(&mut example, &KeySteps::default());
+        self.tally.faults.row(fault).add_repetition(Repetition {
+            pause_ms: None,
+            example: Some(Box::new(example)),
+        });
         Ok(())
     }
 
@@ -396,6 +569,11 @@ impl<'a> SeriesRun<'a> {
             // reason instead.
             Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
             Ok(Outcome::JobInDoubt) => Err(Halt::JobInDoubt),
+            Ok(Outcome::OutOfBudget(None)) => Err(Halt::OutOfBudget),
+            Ok(Outcome::OutOfBudget(Some(property))) => stopped(format!(
+                "the budget has run out while `{property}` was not yet satisfied, so a job may \
+                 have been lost"
+            )),
             Ok(Outcome::Blocked) => stopped(
                 "the SQL or command that adds a job does not finish; check whether it waits for \
                  a lock, or never commits the job"
@@ -407,7 +585,10 @@ impl<'a> SeriesRun<'a> {
                  raise `--max-depth`",
                 self.limits.depth
             )),
-            Err(PathAbort::Violation { property, .. }) if self.deployment.exceeds_bounds => {
+            Err(PathAbort::Violation { property, .. })
+                if self.deployment.exceeds_bounds
+                    && !property.is_stated_as(ONLY_A_FAULT_REPEATS) =>
+            {
                 Err(Halt::Discarded(property))
             }
             Err(abort) => Err(self.halt(abort)),
@@ -415,6 +596,9 @@ impl<'a> SeriesRun<'a> {
     }
 
     fn failure(&mut self, property: Property) -> Box<Failure> {
+        let repeated = self.run.global.findings.repeated_job.take();
+        let is_in_doubt = property.is_stated_as(ONLY_A_FAULT_REPEATS)
+            && repeated.is_some_and(|job| job <= self.deployment.delayed_jobs);
         Box::new(Failure {
             property,
             path: self.run.global.state.path.clone(),
@@ -422,6 +606,8 @@ impl<'a> SeriesRun<'a> {
             end_micros: self.run.global.db.now_micros(),
             wait_micros: None,
             needs_fault: false,
+            excused_jobs: self.run.global.config.excused_jobs,
+            is_in_doubt,
         })
     }
 

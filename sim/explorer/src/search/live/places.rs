@@ -33,6 +33,8 @@ pub(super) enum PlaceKind {
 /// event, regardless of the values in it and of the instance that performs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Place {
+    /// The index of the program among the process specifications.
+    pub(super) program: usize,
     /// A hash that identifies the program and the text of the statement or event, without variable
     /// parts such as numbers. It is computed by [`site`].
     pub(super) site: u64,
@@ -44,10 +46,6 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn digest(self) -> u64 {
-        FxBuildHasher.hash_one(self)
-    }
-
     /// Returns whether the step is an event or a write. A worker that reaches such a step is
     /// claiming, handling or finishing a job, and not just polling.
     pub(super) fn is_work(self) -> bool {

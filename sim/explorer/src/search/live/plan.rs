@@ -1,10 +1,9 @@
 //! Draws the random decisions for an episode: when its jobs arrive, which fault is injected where,
 //! and for how long the workers keep running afterward.
 
-use std::collections::BTreeSet;
-
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
@@ -13,6 +12,10 @@ use crate::search::random::random_below;
 
 pub(super) const MILLISECOND: i64 = 1_000;
 pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
+
+/// For how long the workers keep running at least after a fault, in simulated microseconds. A worker
+/// that has crashed starts again within this time.
+pub(super) const SHORT_SETTLING: i64 = 2 * SECOND;
 
 /// For how long the workers keep running after the last job if no end condition shows that the job
 /// is done, in simulated microseconds.
@@ -77,10 +80,14 @@ pub(super) enum Wakener {
     Nothing,
     Event,
     Write,
+    /// The step at the place of the pause. The paused worker then runs alone until it has to wait, so
+    /// both are in the same critical section, and the one whose lease has expired leaves it first.
+    SamePlace,
 }
 
+/// A way to inject a fault. Some kinds of faults have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FaultKind {
+pub(super) enum Injection {
     Crash,
     /// The worker is stopped for some time. It takes no step, and its timers do not fire.
     Pause,
@@ -91,26 +98,43 @@ pub(super) enum FaultKind {
     Kill,
 }
 
-impl FaultKind {
+impl Injection {
     /// Returns whether the fault only makes a worker slow.
     pub(super) fn is_delay(self) -> bool {
-        matches!(self, FaultKind::Pause | FaultKind::SlowReply)
+        self.kind() == FaultKind::Delay
+    }
+
+    pub(super) fn kind(self) -> FaultKind {
+        match self {
+            Injection::Pause | Injection::SlowReply => FaultKind::Delay,
+            Injection::Crash => FaultKind::Crash,
+            Injection::Drop(_) => FaultKind::Drop,
+            Injection::Kill => FaultKind::Kill,
+        }
+    }
+
+    /// Returns whether the fault can strike only at a statement, and not at an event.
+    pub(super) fn needs_statement(self) -> bool {
+        matches!(self, Injection::SlowReply | Injection::Drop(_))
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
-    pub(super) kind: FaultKind,
+    pub(super) injection: Injection,
     pub(super) place: Place,
     /// How many times workers execute the statement or event at `place` without a fault before the
     /// fault is injected there.
     pub(super) passes: usize,
     /// Whether a crash or a pause is injected just after the statement or event at `place`, instead
-    /// of just before it.
+    /// of just before it. If it is false, the session that is terminated is that of the statement.
     pub(super) is_after: bool,
     /// The greatest length of a pause or a slow reply, in microseconds.
     pub(super) length: i64,
     pub(super) wakener: Wakener,
+    /// Whether another worker starts only near the end of the pause. A program that exits when it
+    /// finds a lease taken would otherwise never see that lease expire.
+    pub(super) has_late_rival: bool,
 }
 
 /// The random decisions that are made in advance for one test of the workers (an episode), such as
@@ -131,6 +155,13 @@ pub(super) struct Plan {
     /// For how long the workers keep running after the last job, event or fault before the episode
     /// ends, in simulated microseconds.
     pub(super) settling: i64,
+    /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
+    /// is not started again after a crash, since it would then repeat its work.
+    pub(super) runs_once: bool,
+    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done.
+    pub(super) is_punctual: bool,
+    /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
+    pub(super) awaits_repetition: bool,
 }
 
 /// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
@@ -145,13 +176,35 @@ pub(super) fn max_delay(bounds: &Bounds) -> i64 {
 }
 
 impl Plan {
+    /// Returns the plan of an episode in which `jobs` jobs arrive at once, no statement is
+    /// interrupted and no reply is held back.
+    pub(super) fn orderly(sampler: &mut Sampler, jobs: usize, fault: Option<Fault>) -> Plan {
+        Plan {
+            seed: sampler.0.next_u64(),
+            arrivals: vec![Arrival::After(0); jobs],
+            fault,
+            is_disorderly: false,
+            gathering: 50 * MILLISECOND,
+            // Without a producer, no later episode continues this run.
+            settling: if jobs == 0 {
+                LONG_SETTLING
+            } else {
+                SHORT_SETTLING
+            },
+            runs_once: false,
+            is_punctual: false,
+            awaits_repetition: false,
+        }
+    }
+
     /// Draws the random plan of an episode. `places` are the statements and events at which a fault
-    /// can be injected, so the plan has no fault while that set is empty. `has_producer` says
+    /// of `kind` can be injected, so the plan has no fault if there are none. `has_producer` says
     /// whether a process adds jobs.
     pub(super) fn draw(
         sampler: &mut Sampler,
+        kind: Option<FaultKind>,
         bounds: &Bounds,
-        places: &BTreeSet<Place>,
+        places: &[Place],
         has_producer: bool,
     ) -> Plan {
         let jobs = if has_producer {
@@ -166,9 +219,9 @@ impl Plan {
         }));
         // One episode in six has no fault. Those episodes discover the places for later faults, and
         // find the races that a fault would prevent.
-        let has_fault = sampler.chance(5, 6);
-        let fault = Fault::draw(sampler, bounds, places, jobs).filter(|_| has_fault);
-        let abandons_work = fault.is_some_and(|fault| !fault.kind.is_delay());
+        let kind = kind.filter(|_| sampler.chance(5, 6));
+        let fault = kind.and_then(|kind| Fault::draw(sampler, kind, bounds, places, jobs));
+        let abandons_work = fault.is_some_and(|fault| !fault.injection.is_delay());
         // A long wait is the most expensive part of an episode, so it is chosen mainly after a
         // fault that can leave a lease to expire.
         let settling = if sampler.chance(1, if abandons_work { 4 } else { 32 }) {
@@ -190,7 +243,10 @@ impl Plan {
             } else {
                 50 * MILLISECOND
             },
-            settling,
+            settling: settling.max(SHORT_SETTLING * i64::from(abandons_work)),
+            runs_once: false,
+            is_punctual: false,
+            awaits_repetition: false,
         }
     }
 }
@@ -198,27 +254,27 @@ impl Plan {
 impl Fault {
     fn draw(
         sampler: &mut Sampler,
+        kind: FaultKind,
         bounds: &Bounds,
-        places: &BTreeSet<Place>,
+        places: &[Place],
         jobs: usize,
     ) -> Option<Fault> {
         let longest = max_delay(bounds);
         let loss = sampler.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
-        let weights = [
-            (FaultKind::Pause, longest > 0, 3),
-            (FaultKind::SlowReply, longest > 0, 1),
-            (FaultKind::Crash, bounds.crashes > 0, 3),
-            (FaultKind::Drop(loss), bounds.drops > 0, 3),
-            (FaultKind::Kill, bounds.kills > 0, 3),
-        ];
-        let allowed = weights.into_iter().filter(|(_, is_allowed, _)| *is_allowed);
-        let kinds = allowed.flat_map(|(kind, _, weight)| std::iter::repeat_n(kind, weight));
-        let kind = sampler.pick(&Vec::from_iter(kinds))?;
-
-        let needs_statement = matches!(kind, FaultKind::SlowReply | FaultKind::Drop(_));
+        let injection = match kind {
+            FaultKind::Delay if longest == 0 => return None,
+            FaultKind::Delay if sampler.chance(1, 4) => Injection::SlowReply,
+            FaultKind::Delay => Injection::Pause,
+            FaultKind::Crash => Injection::Crash,
+            FaultKind::Drop => Injection::Drop(loss),
+            FaultKind::Kill => Injection::Kill,
+        };
         let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
         let weights = [
-            (PlaceKind::Event, if needs_statement { 0 } else { 8 }),
+            (
+                PlaceKind::Event,
+                if injection.needs_statement() { 0 } else { 8 },
+            ),
             (PlaceKind::Write, 5),
             (PlaceKind::Read, 2),
             (PlaceKind::Other, 1),
@@ -227,7 +283,8 @@ impl Fault {
         let kinds = known.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight));
         let place_kind = sampler.pick(&Vec::from_iter(kinds))?;
         Some(Fault {
-            kind,
+            injection,
+            has_late_rival: injection.is_delay() && jobs == 0 && sampler.chance(1, 2),
             place: sampler.pick(&of_kind(place_kind))?,
             // If no process adds jobs, they come from the setup and their number is unknown.
             passes: match jobs {
@@ -246,6 +303,7 @@ impl Fault {
                 Wakener::Event,
                 Wakener::Event,
                 Wakener::Write,
+                Wakener::SamePlace,
                 Wakener::Nothing,
             ])?,
         })
@@ -256,31 +314,26 @@ impl Fault {
 mod tests {
     use super::*;
 
-    fn faults(bounds: &Bounds) -> Vec<Fault> {
+    fn faults(kind: FaultKind, bounds: &Bounds) -> Vec<Fault> {
         let place = |kind| Place {
+            program: 0,
             site: 1,
             previous: None,
             kind,
         };
-        let places = BTreeSet::from([PlaceKind::Event, PlaceKind::Write].map(place));
+        let places = [PlaceKind::Event, PlaceKind::Write].map(place);
         let mut sampler = Sampler::new(1, 1);
-        let plans = (0..200).map(|_| Plan::draw(&mut sampler, bounds, &places, true));
+        let plans = (0..200).map(|_| Plan::draw(&mut sampler, Some(kind), bounds, &places, true));
         plans.filter_map(|plan| plan.fault).collect()
     }
 
     #[test]
-    fn only_the_faults_that_the_bounds_allow_are_drawn() {
-        let no_delays = Bounds {
-            delays: Some(0),
-            ..Bounds::default()
-        };
-        assert!(faults(&no_delays).is_empty());
-        let crashes = faults(&Bounds {
-            crashes: 1,
-            ..no_delays
-        });
-        assert!(!crashes.is_empty());
-        assert!(crashes.iter().all(|fault| fault.kind == FaultKind::Crash));
+    fn only_faults_of_the_requested_kind_are_drawn() {
+        for kind in FaultKind::ALL {
+            let drawn = faults(kind, &Bounds::default());
+            assert!(!drawn.is_empty());
+            assert!(drawn.iter().all(|fault| fault.injection.kind() == kind));
+        }
     }
 
     #[test]
@@ -290,9 +343,11 @@ mod tests {
                 max_delay_ms,
                 ..Bounds::default()
             };
-            for fault in faults(&bounds) {
+            for fault in faults(FaultKind::Delay, &bounds) {
                 assert!((1..=max_delay(&bounds)).contains(&fault.length));
-                assert!(fault.kind == FaultKind::Pause || fault.place.kind == PlaceKind::Write);
+                assert!(
+                    fault.injection == Injection::Pause || fault.place.kind == PlaceKind::Write
+                );
             }
         }
     }

@@ -14,13 +14,13 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
 use super::episode::InjectedFault;
-use super::plan::{FaultKind, SECOND};
+use super::plan::{Injection, SECOND};
 use super::{Failure, Series};
 use crate::recorder::start_of;
 use crate::state::global::GlobalState;
 
 /// The least lateness of a timer that is worth a note, in microseconds.
-const NOTABLE_LATENESS: i64 = 5 * SECOND;
+pub(super) const NOTABLE_LATENESS: i64 = 5 * SECOND;
 
 /// How many reported events and writes a report shows from the end of a run (`LAST_STEPS`), and
 /// from the worker that suffered the fault just before that fault (`STEPS_BEFORE_FAULT`).
@@ -57,20 +57,20 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
     let length = duration(micros);
     // Reports count steps from 1.
     let step = injected.step + 1;
-    match (injected.fault.kind, injected.after.map(|at| at + 1)) {
-        (FaultKind::Pause | FaultKind::SlowReply, _) if is_brief => {
+    match (injected.fault.injection, injected.after.map(|at| at + 1)) {
+        (Injection::Pause | Injection::SlowReply, _) if is_brief => {
             format!("`{label}` is held up for a moment")
         }
-        (FaultKind::Crash, _) => format!("`{label}` crashes in step {step}"),
-        (FaultKind::Pause, Some(after)) => {
+        (Injection::Crash, _) => format!("`{label}` crashes in step {step}"),
+        (Injection::Pause, Some(after)) => {
             format!("`{label}` pauses for {length} after step {after}")
         }
-        (FaultKind::Pause, None) => format!("`{label}` pauses for {length}"),
-        (FaultKind::SlowReply, after) => {
+        (Injection::Pause, None) => format!("`{label}` pauses for {length}"),
+        (Injection::SlowReply, after) => {
             let sent = after.unwrap_or(step);
             format!("`{label}` waits {length} for the reply to step {sent}")
         }
-        (FaultKind::Drop(_) | FaultKind::Kill, _) => {
+        (Injection::Drop(_) | Injection::Kill, _) => {
             format!("`{label}` loses a connection in step {step}")
         }
     }
@@ -130,14 +130,14 @@ pub(super) fn tell(
         let work = (0..before.len()).rev().filter(is_own).filter(is_work);
         steps.extend(work.take(STEPS_BEFORE_FAULT));
         let next = later.iter().position(|e| is_action_of(e, injected.process));
-        let is_pause = injected.fault.kind == FaultKind::Pause;
+        let is_pause = injected.fault.injection == Injection::Pause;
         steps.extend(next.filter(|_| is_pause).map(|at| before.len() + at));
         let previous = before
             .iter()
             .rposition(|e| is_action_of(e, injected.process));
         injected.after = injected.after.or(previous);
         named.extend(injected.after);
-        named.extend((!injected.fault.kind.is_delay()).then_some(injected.step));
+        named.extend((!injected.fault.injection.is_delay()).then_some(injected.step));
         let fault = describe(global, &injected, failure.end_micros);
         text += &if !earlier.is_empty() {
             let count = injected_faults.len();
@@ -159,7 +159,7 @@ pub(super) fn tell(
     }
     let has_delay = injected_faults
         .last()
-        .is_some_and(|last| last.fault.kind.is_delay());
+        .is_some_and(|last| last.fault.injection.is_delay());
     notes.push(if has_delay || lateness >= NOTABLE_LATENESS {
         Note::hint(text + "; ").setting(Setting::MaxDelay, " limits such delays")
     } else {

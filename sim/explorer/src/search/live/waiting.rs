@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Property;
+use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::Choice;
 
@@ -38,6 +39,10 @@ const START_STEPS: usize = 200;
 /// without progress exceeds a threshold, timers are late by that time divided by the divisor: by a
 /// quarter of it after 5 seconds, and by a third after 120 seconds.
 const QUIET: [(i64, i64); 2] = [(120 * SECOND, 3), (5 * SECOND, 4)];
+
+/// The factor by which the lateness of timers grows faster once the end conditions show that all jobs
+/// are done. Each round of timers then doubles the time without progress.
+const HASTE: i64 = 3;
 
 /// A count and a delay in microseconds. Once this many timers of a worker have fired since the last
 /// progress without making it do anything, its further timers fire late by at least this delay.
@@ -67,6 +72,15 @@ const SETTLING_EVENTS_MAX: u32 = 32;
 /// statement, in microseconds. If the workers send too few statements in that time, it arrives
 /// anyway.
 const ARRIVAL_PATIENCE: i64 = 10 * SECOND;
+
+/// The number of steps without progress for which timers fire on time while a worker handles a job
+/// that no fault has affected, if the contract of a job queue is checked. A late heartbeat could
+/// otherwise let the job's lease expire.
+const HANDLING_STEPS: usize = 200;
+
+/// The factor by which the intervals grow at which a program is started again if it keeps exiting
+/// without finding work. Each start costs as much as a hundred polls.
+const VISIT_GROWTH: i64 = 16;
 
 /// A point in a run at which all workers were waiting, typically the first such point after the
 /// last job, fault or new event. If a job is lost, the counterexample ends at such a point, and
@@ -125,6 +139,9 @@ pub(super) struct Waiting {
     has_completed: bool,
     /// Whether a worker has reported an event or changed rows.
     pub(super) has_worked: bool,
+    /// Whether a worker has done so since a job last arrived at an empty queue. Until then, no
+    /// worker can have a lease.
+    is_handling: bool,
     /// The number of steps at which the unfinished job is reported as lost. It is set once a
     /// simulated day has passed without progress.
     gives_up_at: Option<usize>,
@@ -147,6 +164,7 @@ impl Waiting {
             unmet: None,
             has_completed: false,
             has_worked: false,
+            is_handling: false,
             gives_up_at: None,
         }
     }
@@ -178,6 +196,7 @@ impl Waiting {
         self.repetitions = self.repetitions.max(count);
         self.note_progress(now);
         self.has_worked = true;
+        self.is_handling = true;
         self.events += 1;
         if self.events <= SETTLING_EVENTS_MAX {
             self.settle_anew(now);
@@ -186,9 +205,20 @@ impl Waiting {
 
     /// Notes that the last statement of a worker has committed changes.
     pub(super) fn note_commit(&mut self, process: usize) {
+        self.is_handling = true;
         if let Some(sites) = self.last_statements.get(&process) {
             self.has_new_writer |= self.writers.insert(*sites);
         }
+    }
+
+    /// Records that a job is about to be added.
+    pub(super) fn note_arrival(&mut self) {
+        self.is_handling &= self.unmet.is_some();
+    }
+
+    /// Returns the first end condition that was violated when they were last evaluated.
+    pub(super) fn unmet_condition(&self) -> Option<Property> {
+        self.unmet.as_ref().map(|(property, _)| property.clone())
     }
 
     pub(super) fn note_restart(&mut self) {
@@ -265,9 +295,9 @@ impl Episode<'_> {
         if std::mem::take(&mut self.waiting.has_new_writer) && !here.exceeds_bounds {
             self.waiting.last_change = Some(here);
         }
-        let is_long_quiet = steps - quiet_from.steps > QUIET_STEPS_MAX;
+        let quiet_steps = steps - quiet_from.steps;
+        let is_long_quiet = quiet_steps > QUIET_STEPS_MAX + self.punctual_steps();
         let is_unmet = self.waiting.unmet.is_some();
-        let is_beyond_bounds = is_long_quiet && is_unmet && self.delay.is_none();
 
         // Late heartbeats can make a long job lose its lease. Once a job is being retried, timers
         // therefore fire on time, so that the lateness does not use up all of its attempts.
@@ -276,12 +306,20 @@ impl Episode<'_> {
             self.waiting.gives_up_at.is_some() || (is_retrying && is_unmet && !is_long_quiet);
         let quiet = if is_punctual {
             0
+        } else if self.waiting.has_completed && !is_unmet && self.delay.is_none() {
+            (now - self.waiting.last_progress) * HASTE
         } else {
             now - self.waiting.last_progress
         };
 
-        let timer = self.next_timers(quiet, is_busy, is_beyond_bounds);
-        let scheduled = arrival.into_iter().chain(self.delay.map(|d| d.until)).min();
+        let timer = self.next_timers(
+            quiet,
+            is_busy,
+            self.lateness_max(quiet_steps, is_long_quiet),
+        );
+        let late_start = self.late_start.filter(|due| *due > now);
+        let scheduled = [arrival, self.delay.map(|delay| delay.until), late_start];
+        let scheduled = scheduled.into_iter().flatten().min();
         let target = timer.map(|(_, at)| at).into_iter().chain(scheduled).min();
         let target = self.server_timer(target).or(target);
         if scheduled.is_none()
@@ -296,6 +334,9 @@ impl Episode<'_> {
         let late = timer.map_or(0, |(first, _)| target - first);
         self.deployment.lateness = self.deployment.lateness.max(late);
         self.deployment.exceeds_bounds |= late > self.allowed_lateness();
+        if late > LEAST_LATENESS && self.waiting.is_handling {
+            self.deployment.delayed_jobs = self.deployment.jobs;
+        }
         // Round numbers are easier to read.
         let by = (target - now)
             .max(1)
@@ -317,6 +358,7 @@ impl Episode<'_> {
         let steps = self.global.state.path.len();
         let is_adding = self.deployment.producer.is_some() && !self.can_add_job();
         let has_waited = self.now() - self.waiting.last_progress >= LOST_AFTER;
+        let punctual_steps = self.punctual_steps();
         let waiting = &mut self.waiting;
         if is_adding {
             return (has_waited || target.is_none()).then_some(Outcome::Blocked);
@@ -330,8 +372,9 @@ impl Episode<'_> {
             return is_lost.then(|| Outcome::Lost(change.unwrap_or(quiet_from), property.clone()));
         }
         let least = match (waiting.has_completed, waiting.has_worked) {
-            (true, _) => 0,
-            (false, true) => SETTLING,
+            _ if self.plan.runs_once => LONG_SETTLING,
+            (true, _) if self.fault.is_none() => 0,
+            (true, _) | (false, true) => SETTLING,
             (false, false) => LONG_SETTLING,
         };
         let mut settling = self.plan.settling.max(least);
@@ -340,7 +383,10 @@ impl Episode<'_> {
         } else {
             LONG_SETTLING_STEPS_MAX
         };
-        if steps - *waiting.settling_from.get_or_insert(steps) > steps_max {
+        let is_shown = self.plan.awaits_repetition && self.deployment.first_repetition.is_some();
+        if steps - *waiting.settling_from.get_or_insert(steps) > steps_max + punctual_steps
+            || is_shown
+        {
             settling = settling.min(SETTLING);
         }
         let settled = waiting.settling_since + settling;
@@ -351,6 +397,53 @@ impl Episode<'_> {
         Some(Outcome::Done)
     }
 
+    /// Returns the time at which to start a program again that has just exited for lack of work, as
+    /// cron would. One such start falls into the last part of another worker's pause.
+    pub(super) fn next_visit(&self) -> i64 {
+        let now = self.now();
+        let least = if self.waiting.unmet.is_some() {
+            0
+        } else {
+            SETTLING / 2
+        };
+        let quiet = now - self.waiting.last_progress;
+        let due = now + (VISIT_GROWTH * quiet).clamp(least, LOST_AFTER);
+        let in_pause = self
+            .delay
+            .map(|delay| delay.until - (delay.until - delay.since) / 8);
+        in_pause
+            .filter(|at| *at > now)
+            .map_or(due, |at| at.min(due))
+    }
+
+    /// Returns for how many steps without progress the plan requires timers to fire on time.
+    fn punctual_steps(&self) -> usize {
+        usize::from(self.plan.is_punctual) * QUIET_STEPS_MAX
+    }
+
+    /// Returns by how many microseconds the next timers may fire late, after `quiet_steps` steps
+    /// without progress. The result exceeds the maximum delay if the episode has to reach a distant
+    /// time: to see whether an unfinished job is lost, or whether a finished one is repeated.
+    fn lateness_max(&self, quiet_steps: usize, is_long_quiet: bool) -> i64 {
+        let mut monitors = self.global.monitors.iter();
+        let has_contract = monitors.any(|monitor| monitor.name() == ONLY_A_FAULT_REPEATS);
+        let is_unmet = self.waiting.unmet.is_some();
+        let is_excused = self.global.config.excused_jobs >= self.deployment.jobs;
+        let is_handling = has_contract && is_unmet && self.waiting.is_handling && !is_excused;
+        let awaits_job = is_unmet && is_long_quiet;
+        let awaits_repetition = has_contract
+            && !is_unmet
+            && self.plan.settling > LONG_SETTLING
+            && quiet_steps > HANDLING_STEPS;
+        if quiet_steps < self.punctual_steps() || (is_handling && quiet_steps < HANDLING_STEPS) {
+            LEAST_LATENESS
+        } else if self.delay.is_none() && (awaits_job || awaits_repetition) {
+            self.allowed_lateness().max(HOUR)
+        } else {
+            self.allowed_lateness()
+        }
+    }
+
     fn allowed_lateness(&self) -> i64 {
         max_delay(self.bounds).max(LEAST_LATENESS)
     }
@@ -359,9 +452,9 @@ impl Episode<'_> {
     /// to which the clock should advance. All timers that are due by the second time fire together.
     /// A scheduled start of a worker counts as a timer. Returns `None` if there is no timer.
     ///
-    /// `quiet` is the time since the last progress, and timers fire later as it grows. With
-    /// `is_beyond_bounds`, they may be up to an hour late even if the maximum delay is shorter.
-    fn next_timers(&self, quiet: i64, is_busy: bool, is_beyond_bounds: bool) -> Option<(i64, i64)> {
+    /// `quiet` is the time since the last progress, and timers fire later as it grows, but by at
+    /// most `allowed` microseconds.
+    fn next_timers(&self, quiet: i64, is_busy: bool, allowed: i64) -> Option<(i64, i64)> {
         let now = self.now();
         let sleeps = self.global.state.timers.iter();
         let sleeps = sleeps.map(|timer| (usize::from(timer.process), timer.due));
@@ -377,11 +470,6 @@ impl Episode<'_> {
         }));
         timers.extend(is_busy.then_some((0, now + MILLISECOND)));
         let first = timers.iter().map(|(_, due)| *due).min()?;
-        let allowed = if is_beyond_bounds {
-            self.allowed_lateness().max(HOUR)
-        } else {
-            self.allowed_lateness()
-        };
         let late = |(process, due): &(usize, i64)| {
             let silent_timers = self.waiting.silent_timers.get(process).map_or(0, |n| *n);
             due + lateness(quiet, if is_busy { SILENT.0 } else { silent_timers })

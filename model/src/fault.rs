@@ -1,0 +1,278 @@
+//! The kinds of faults that a check injects into programs, and the table of what the check has
+//! established under each kind.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Property;
+use crate::verdict::{Bounds, Violation};
+
+/// The name of the property of a job queue that requires each job to be handled at least once.
+pub const NO_JOB_IS_LOST: &str = "no job is lost";
+
+/// The name of the property of a job queue that allows a job to be handled again only after a fault.
+pub const ONLY_A_FAULT_REPEATS: &str = "only a fault repeats a job";
+
+/// A kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FaultKind {
+    /// A program pauses, or a reply is slow. See [`Bounds::delays`].
+    Delay,
+    /// A program ends at once, without cleaning up.
+    Crash,
+    /// A connection breaks during a statement.
+    Drop,
+    /// The server terminates a session, and its program keeps running.
+    Kill,
+}
+
+impl FaultKind {
+    /// All kinds, in the order in which reports list them.
+    pub const ALL: [FaultKind; 4] = [
+        FaultKind::Delay,
+        FaultKind::Crash,
+        FaultKind::Drop,
+        FaultKind::Kill,
+    ];
+
+    /// Returns the name of the kind in `--faults`, such as `drop`.
+    pub fn name(self) -> &'static str {
+        match self {
+            FaultKind::Delay => "delay",
+            FaultKind::Crash => "crash",
+            FaultKind::Drop => "drop",
+            FaultKind::Kill => "kill",
+        }
+    }
+
+    /// Returns what a sentence calls one such fault, such as `dropped connection`.
+    pub fn noun(self) -> &'static str {
+        match self {
+            FaultKind::Delay | FaultKind::Crash => self.name(),
+            FaultKind::Drop => "dropped connection",
+            FaultKind::Kill => "terminated session",
+        }
+    }
+}
+
+impl fmt::Display for FaultKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl Bounds {
+    /// Returns how many faults of a kind each run may have, or `None` if that is the number which
+    /// the bare name of the kind stands for in `--faults`.
+    fn fault_count(&self, kind: FaultKind) -> Option<u32> {
+        let count = match kind {
+            FaultKind::Delay => return self.delays,
+            FaultKind::Crash => self.crashes,
+            FaultKind::Drop => self.drops,
+            FaultKind::Kill => self.kills,
+        };
+        (count != 1).then_some(count)
+    }
+
+    /// Allows `count` faults of a kind in each run. `None` stands for the default, which is one
+    /// fault, and for delays [more if that is cheap](Self::delays).
+    pub fn allow(&mut self, kind: FaultKind, count: Option<u32>) {
+        match kind {
+            FaultKind::Delay => self.delays = count,
+            FaultKind::Crash => self.crashes = count.unwrap_or(1),
+            FaultKind::Drop => self.drops = count.unwrap_or(1),
+            FaultKind::Kill => self.kills = count.unwrap_or(1),
+        }
+    }
+
+    /// Returns the kinds of faults that these bounds allow.
+    pub fn faults(&self) -> Vec<FaultKind> {
+        let is_allowed = |kind: &FaultKind| self.fault_count(*kind) != Some(0);
+        FaultKind::ALL.into_iter().filter(is_allowed).collect()
+    }
+
+    /// Returns these bounds without the kinds of faults for which `is_kept` returns false.
+    #[must_use]
+    pub fn retaining(&self, is_kept: impl Fn(FaultKind) -> bool) -> Bounds {
+        let mut bounds = self.clone();
+        for kind in FaultKind::ALL.into_iter().filter(|kind| !is_kept(*kind)) {
+            bounds.allow(kind, Some(0));
+        }
+        bounds
+    }
+
+    /// Returns these bounds with exactly the faults of `list`, which is `none`, or has names with
+    /// optional counts, as in `delay,crash=2`.
+    ///
+    /// # Errors
+    /// Returns a message for the user if a name is unknown or repeated, or a count is not between 0
+    /// and 255.
+    pub fn with_faults(&self, list: &str) -> Result<Bounds, String> {
+        let mut bounds = self.retaining(|_| false);
+        if list.trim() == "none" {
+            return Ok(bounds);
+        }
+        let mut named = Vec::new();
+        for item in list.split(',') {
+            let (name, count) = item.split_once('=').unzip();
+            let name = name.unwrap_or(item).trim();
+            let Some(kind) = FaultKind::ALL.into_iter().find(|kind| kind.name() == name) else {
+                let all = FaultKind::ALL.map(FaultKind::name).join(",");
+                return Err(format!(
+                    "`{name}` is not a kind of fault; list some of `{all}`, or write only `none`"
+                ));
+            };
+            if named.contains(&kind) {
+                return Err(format!("`{name}` is listed twice"));
+            }
+            named.push(kind);
+            let count = count.map(|count| count.trim().parse::<u8>()).transpose();
+            let count =
+                count.map_err(|_| format!("expected a number from 0 to 255, as in `{name}=2`"))?;
+            bounds.allow(kind, count.map(u32::from));
+        }
+        Ok(bounds)
+    }
+
+    /// Returns the faults of these bounds in the syntax of [`with_faults`](Self::with_faults).
+    pub fn fault_list(&self) -> String {
+        let item = |kind: FaultKind| match self.fault_count(kind) {
+            Some(count) => format!("{kind}={count}"),
+            None => kind.to_string(),
+        };
+        let items = Vec::from_iter(self.faults().into_iter().map(item));
+        if items.is_empty() {
+            "none".to_owned()
+        } else {
+            items.join(",")
+        }
+    }
+}
+
+/// How much of a [row](FaultRow) the exhaustive search has covered, from the least to the most.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Orders {
+    /// The search has made no run with the row's kind of fault.
+    #[default]
+    Unsearched,
+    /// The search has made such runs, but has not finished.
+    Partial,
+    /// The search has covered all orders of statements until a worker had woken up this many times.
+    UpToWakeups(u32),
+    /// The search has covered all orders until the workers stopped. In some of them a job was still
+    /// unfinished, and the search does not show whether restarted workers would finish it.
+    UntilStopped,
+    /// The search has covered all orders within its bounds.
+    All,
+}
+
+/// A job that was handled again after a fault, which the contract of a job queue allows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repetition {
+    /// The shortest pause after which a job was repeated, in milliseconds, if that is known.
+    pub pause_ms: Option<u64>,
+    /// One run in which a job was repeated, if one was kept.
+    pub example: Option<Box<Violation>>,
+}
+
+/// What a check has established under one kind of fault, or without any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultRow {
+    /// The kind of fault, or `None` for the runs without a fault.
+    pub fault: Option<FaultKind>,
+    /// How much the exhaustive search has covered.
+    pub orders: Orders,
+    /// The number of [episodes](crate::live) in which such a fault has struck.
+    pub episodes: u64,
+    /// The number of *points* at which episodes can inject the fault. A point is a distinct write or
+    /// event of a worker.
+    pub points: u64,
+    /// The number of those points at which the fault has struck.
+    pub points_hit: u64,
+    /// The repetition of a job, if one was seen and tolerated.
+    pub repetition: Option<Repetition>,
+    /// The property that a run of this row violates, if any.
+    pub violated: Option<Property>,
+}
+
+impl FaultRow {
+    /// Returns whether any run had the row's kind of fault.
+    pub fn is_checked(&self) -> bool {
+        self.orders != Orders::Unsearched || self.episodes > 0 || self.violated.is_some()
+    }
+
+    /// Records a tolerated repetition. The shortest pause and the first example are kept.
+    pub fn add_repetition(&mut self, other: Repetition) {
+        let own = self.repetition.get_or_insert_default();
+        own.pause_ms = own.pause_ms.into_iter().chain(other.pause_ms).min();
+        own.example = own.example.take().or(other.example);
+    }
+}
+
+/// What a check of programs has established, by kind of fault.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultTable {
+    /// The rows. The one without a fault is first, and the others are in the order of their kinds.
+    pub rows: Vec<FaultRow>,
+    /// Whether the contract of a job queue was checked, so that a row can say how often a job is
+    /// handled.
+    pub has_contract: bool,
+}
+
+impl FaultTable {
+    /// Returns the row for `fault`, and adds an empty one first if there is none.
+    pub fn row(&mut self, fault: Option<FaultKind>) -> &mut FaultRow {
+        let found = self.rows.binary_search_by_key(&fault, |row| row.fault);
+        let at = found.unwrap_or_else(|at| {
+            let row = FaultRow {
+                fault,
+                ..FaultRow::default()
+            };
+            self.rows.insert(at, row);
+            at
+        });
+        &mut self.rows[at]
+    }
+
+    /// Adds what another stage of the same check has established. Of two counts of points, the
+    /// larger is kept, because both stages may have seen the same points.
+    pub fn add(&mut self, other: FaultTable) {
+        for other in other.rows {
+            let row = self.row(other.fault);
+            row.orders = row.orders.max(other.orders);
+            row.episodes += other.episodes;
+            row.points = row.points.max(other.points);
+            row.points_hit = row.points_hit.max(other.points_hit);
+            row.violated = row.violated.take().or(other.violated);
+            if let Some(repetition) = other.repetition {
+                row.add_repetition(repetition);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_faults_replaces_the_default_and_is_printed_as_it_was_given() {
+        for list in ["none", "delay", "delay=1", "crash=2,kill", "delay,drop"] {
+            let bounds = Bounds::default().with_faults(list).unwrap();
+            assert_eq!(bounds.fault_list(), list);
+        }
+        let bounds = Bounds::default().with_faults("kill, crash = 2").unwrap();
+        let counts = (bounds.delays, bounds.crashes, bounds.drops, bounds.kills);
+        assert_eq!(counts, (Some(0), 2, 0, 1));
+    }
+
+    #[test]
+    fn an_invalid_list_of_faults_is_rejected() {
+        for list in ["", "crashes", "none,crash", "crash,crash", "crash=-1"] {
+            assert!(Bounds::default().with_faults(list).is_err(), "{list}");
+        }
+    }
+}

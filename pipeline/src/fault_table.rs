@@ -1,0 +1,159 @@
+//! Derives the verdict of a check of programs from its [table of faults](FaultTable), on every
+//! backend.
+
+use rowlock_model::fault::{FaultKind, FaultRow, FaultTable};
+use rowlock_model::scope::counted;
+
+use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
+
+/// Returns a table with an empty row for the runs without a fault, and one for each kind of fault
+/// that `bounds` allow.
+pub(crate) fn empty(bounds: &Bounds, has_contract: bool) -> FaultTable {
+    let mut table = FaultTable {
+        rows: vec![FaultRow::default()],
+        has_contract,
+    };
+    for kind in bounds.faults() {
+        table.row(Some(kind));
+    }
+    table
+}
+
+fn kinds(table: &FaultTable, is_wanted: impl Fn(&FaultRow) -> bool) -> Vec<FaultKind> {
+    let rows = table.rows.iter().filter(|row| is_wanted(row));
+    rows.filter_map(|row| row.fault).collect()
+}
+
+/// Names some kinds of faults, as in `a delay, a crash or a dropped connection`.
+fn any_of(kinds: &[FaultKind]) -> String {
+    let nouns = Vec::from_iter(kinds.iter().map(|kind| format!("a {}", kind.noun())));
+    match nouns.split_last() {
+        Some((last, earlier @ [_, ..])) => format!("{} or {last}", earlier.join(", ")),
+        _ => nouns.concat(),
+    }
+}
+
+/// Continues `lead` with the advice to allow the faults of `bounds` except for `kinds`.
+fn advice_to_omit(lead: String, kinds: &[FaultKind], bounds: &Bounds) -> Note {
+    let rest = bounds.retaining(|kind| !kinds.contains(&kind));
+    Note::hint(lead).setting_to(Setting::Faults, &rest.fault_list(), "")
+}
+
+/// Returns the verdict `no violation` for a table in which no row is violated. Its headline claims
+/// nothing about the rows that were not checked.
+pub(crate) fn pass(table: &FaultTable) -> Verdict {
+    let rows = || table.rows.iter();
+    let checked = kinds(table, FaultRow::is_checked);
+    let mut headline = "no violation".to_owned();
+    if table.has_contract {
+        headline += ": ";
+        if checked.is_empty() {
+            headline += "without a fault, ";
+        } else if checked != FaultKind::ALL {
+            headline += &format!("with {}, ", any_of(&checked));
+        }
+        headline += if rows().any(|row| row.repetition.is_some()) {
+            "no job is lost, and only a fault repeats one"
+        } else {
+            "each job is handled once"
+        };
+    } else if let episodes @ 1.. = rows().map(|row| row.episodes).sum::<u64>() {
+        headline += &format!(" in {}", counted(episodes, "episode", "episodes"));
+    } else {
+        headline += " in the orders that were searched";
+    }
+    let hit: u64 = rows().map(|row| row.points_hit).sum();
+    let points: u64 = rows().map(|row| row.points).sum();
+    if hit < points {
+        headline += &format!(" (faults at only {hit} of {points} points)");
+    }
+    Verdict::Incomplete(IncompleteReason::NoViolation(headline))
+}
+
+/// Returns the verdict `incomplete` if no run had some kind of fault that the table has a row for,
+/// with a note that names the faults of `bounds` with which the check would pass.
+pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict, Note)> {
+    let missing = kinds(table, |row| !row.is_checked());
+    (!missing.is_empty()).then(|| {
+        let reason = format!("nothing was violated, but no run had {}", any_of(&missing));
+        let lead = "to accept what was checked, ".to_owned();
+        (
+            Verdict::stopped(reason),
+            advice_to_omit(lead, &missing, bounds),
+        )
+    })
+}
+
+/// Returns a note that names the faults of `bounds` under which nothing was violated, if only rows
+/// with a fault have failed. Some queues lose a job after a crash by design.
+pub(crate) fn advice_on_violations(table: &FaultTable, bounds: &Bounds) -> Option<Note> {
+    let failed = kinds(table, |row| row.violated.is_some());
+    (table.rows.first()?.violated.is_none() && !failed.is_empty()).then(|| {
+        let lead = format!("if this is acceptable after {}, ", any_of(&failed));
+        advice_to_omit(lead, &failed, bounds)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use FaultKind::{Crash, Delay, Kill};
+    use rowlock_model::Property;
+    use rowlock_model::fault::Repetition;
+
+    use super::*;
+
+    fn all_faults() -> Bounds {
+        Bounds::default()
+            .with_faults("delay,crash,drop=2,kill")
+            .unwrap()
+    }
+
+    /// Returns the table of a queue in which the runs without a fault and those with `checked` have passed.
+    fn table(checked: &[FaultKind]) -> FaultTable {
+        let mut table = empty(&all_faults(), true);
+        table.row(None).episodes = 1;
+        for kind in checked {
+            table.row(Some(*kind)).episodes = 1;
+        }
+        table
+    }
+
+    #[test]
+    fn the_headline_claims_only_what_was_checked() {
+        let headline = |table: &FaultTable| pass(table).to_string();
+        assert_eq!(
+            headline(&table(&[])),
+            "no violation: without a fault, each job is handled once"
+        );
+        assert_eq!(
+            headline(&table(&[Delay, Crash])),
+            "no violation: with a delay or a crash, each job is handled once"
+        );
+        let mut partial = table(&FaultKind::ALL);
+        let crashes = partial.row(Some(Crash));
+        crashes.repetition = Some(Repetition::default());
+        (crashes.points_hit, crashes.points) = (1, 3);
+        assert_eq!(
+            headline(&partial),
+            "no violation: no job is lost, and only a fault repeats one (faults at only 1 of 3 points)"
+        );
+    }
+
+    #[test]
+    fn a_fault_that_never_struck_rules_out_a_pass() {
+        assert_eq!(shortfall(&table(&FaultKind::ALL), &all_faults()), None);
+        let (verdict, note) = shortfall(&table(&[Delay, Kill]), &all_faults()).unwrap();
+        assert!(!verdict.is_clean_sample());
+        assert!(note.to_string().contains("\"delay,kill\""), "{note}");
+    }
+
+    #[test]
+    fn fewer_faults_are_advised_only_if_the_runs_without_a_fault_pass() {
+        let mut table = table(&FaultKind::ALL);
+        table.row(Some(Crash)).violated = Some(Property::Failed);
+        let note = advice_on_violations(&table, &all_faults()).unwrap();
+        assert!(note.to_string().contains("\"delay,drop=2,kill\""), "{note}");
+        table.row(None).violated = Some(Property::Failed);
+        assert_eq!(advice_on_violations(&table, &all_faults()), None);
+    }
+}

@@ -1,0 +1,181 @@
+//! Combines the results of the searches and the episodes of a check of programs into the strongest
+//! claim that is true.
+
+use rowlock_model::fault::{FaultTable, Orders};
+use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::work::Budget;
+use rowlock_scenarios::Case;
+
+use super::CaseOutcome;
+use super::attempt::Attempt;
+use super::by_fault::{ByFault, has_left_out, orders};
+use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
+
+/// The factor by which a note suggests raising a budget that has ended a search. How many steps the
+/// rest of a search needs is not known before it has finished.
+const SUGGESTED_GROWTH: u64 = 10;
+
+/// What the stages of one check have found.
+pub(super) struct Stages {
+    /// The result of the last search.
+    pub(super) search: Attempt,
+    pub(super) by_fault: ByFault,
+    /// The result of all episodes, if any have run.
+    pub(super) episodes: Option<Attempt>,
+    pub(super) budget: Budget,
+}
+
+/// Returns whether a search has covered all orders, and no property is violated in any of them.
+pub(super) fn is_proof(found: &Exploration) -> bool {
+    found.verdict_without_violations() == Verdict::Holds && orders(found) == Orders::All
+}
+
+/// Returns whether a search has stopped at a violation.
+pub(super) fn has_stopped_at_violation(found: &Exploration) -> bool {
+    found.verdict_without_violations() == Verdict::Incomplete(IncompleteReason::AtViolation)
+}
+
+/// Returns the result of the whole check of `case`.
+pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
+    let Stages {
+        mut search,
+        by_fault,
+        mut episodes,
+        budget,
+    } = stages;
+    let mut table = fault_table::empty(&case.bounds, case.has_contract());
+    table.add(by_fault.table);
+    let mut runs = search.found().map_or(0, |found| found.counts.program_runs);
+    if let Some(found) = episodes.as_mut().and_then(Attempt::found_mut) {
+        table.add(std::mem::take(&mut found.faults));
+        runs += found.counts.program_runs;
+    }
+    let is_out_of_budget = search
+        .found()
+        .is_some_and(|found| has_left_out(found, LeftoverKind::Budget));
+    // A search continues after some findings, such as those for review.
+    let passed = search
+        .found_mut()
+        .filter(|found| !has_stopped_at_violation(found));
+    let mut findings = passed.map(Exploration::take_violations).unwrap_or_default();
+    let mut established = by_fault.established;
+    if let Some(earlier) = established.as_mut().filter(|_| is_out_of_budget) {
+        findings.extend(earlier.take_violations());
+    }
+    let unfinished = by_fault.pending.first().filter(|_| is_out_of_budget);
+    let unfinished = unfinished.map(|bounds| match &*bounds.faults() {
+        [] => format!("the {budget} has ended the search without a fault"),
+        _ => format!(
+            "the {budget} has ended the search with the faults `{}`",
+            bounds.fault_list()
+        ),
+    });
+    let mut result = match episodes {
+        Some(episodes) => stronger(case, search, episodes),
+        None => {
+            if let Some((found, reason)) = search.found_mut().zip(unfinished.as_ref()) {
+                found.verdict = Verdict::stopped(reason);
+                if let Some(earlier) = established {
+                    found.verdict = fault_table::pass(&table);
+                    found.scope = earlier.scope;
+                    found.notes.splice(0..0, earlier.notes);
+                }
+            }
+            search
+        }
+    };
+    if let CaseOutcome::Done(found, notes) = &mut result.outcome {
+        found.counts.program_runs = runs;
+        add_table(found, table, case, budget);
+        if let Some(reason) = unfinished.filter(|_| found.verdict.violation().is_none()) {
+            let larger = budget
+                .steps()
+                .unwrap_or_default()
+                .saturating_mul(SUGGESTED_GROWTH);
+            let note = Note::hint(reason + "; to search further, ");
+            found
+                .notes
+                .push(note.setting_to(Setting::Budget, &larger.to_string(), ""));
+        }
+        found.add_violations(findings);
+        notes.clone_from(&found.notes);
+    }
+    result
+}
+
+/// Returns the result that decides the check, of that of its `search` and that of its `episodes`.
+fn stronger(case: &Case, mut search: Attempt, mut episodes: Attempt) -> Attempt {
+    if search.found().is_some_and(has_stopped_at_violation) {
+        return search;
+    }
+    if episodes.found().is_some_and(has_stopped_at_violation) {
+        return episodes;
+    }
+    let have_passed = episodes
+        .found()
+        .is_some_and(|found| found.verdict.is_clean_sample());
+    if let Some(proof) = search.found_mut().filter(|found| is_proof(found)) {
+        if have_passed {
+            return search;
+        }
+        // The scope of the search excludes later polls. With a producer, the user has asked for more.
+        if case.live.enqueue.is_none() {
+            let reason = episodes.summary();
+            let text = format!("random runs of the later polls have ended early: {reason}");
+            proof.notes.push(Note::coverage(text));
+            return search;
+        }
+    }
+    if let Some(found) = episodes.found_mut().filter(|_| have_passed) {
+        found.notes.splice(0..0, why_not_exhaustive(&search));
+    }
+    episodes
+}
+
+/// Returns a note that says why `search` has not proved the properties, unless that was for lack of
+/// steps or the table shows it.
+fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
+    match search.found() {
+        Some(found)
+            if has_left_out(found, LeftoverKind::Budget) || found.verdict == Verdict::Holds =>
+        {
+            None
+        }
+        _ => Some(Note::coverage(format!(
+            "the result rests on random runs (episodes), because the search of all orders ended \
+             with: {}",
+            search.summary()
+        ))),
+    }
+}
+
+/// Derives the verdict of a partial result from `table`, and attaches the table if it says more than
+/// the verdict and the scope do.
+fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Budget) {
+    if found.verdict.is_clean_sample() {
+        let (verdict, advice) = fault_table::shortfall(&table, &case.bounds).unzip();
+        found.verdict = verdict.unwrap_or_else(|| fault_table::pass(&table));
+        found.notes.extend(advice);
+        found.scope.omissions.insert(budget.to_string());
+    }
+    let is_searched = table.rows[0].orders != Orders::Unsearched;
+    if case.live.enqueue.is_some() && is_searched {
+        found
+            .scope
+            .omissions
+            .insert("orders searched with 1 job".to_owned());
+    }
+    let is_shown = match found.verdict {
+        Verdict::Holds | Verdict::Violated(_) => table.has_contract,
+        Verdict::Incomplete(_) => {
+            table.rows[0].orders > Orders::Partial || table.rows[0].episodes > 0
+        }
+        _ => false,
+    };
+    if is_shown {
+        found
+            .notes
+            .extend(fault_table::advice_on_violations(&table, &case.bounds));
+        found.faults = table;
+    }
+}

@@ -1,0 +1,106 @@
+//! The table of what a check of programs has established under each kind of fault.
+
+use rowlock_model::fault::{
+    FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,
+};
+use rowlock_model::live::rough_duration_text;
+
+use crate::layout::{padding, pluralize, width};
+
+/// Returns the name of the row's kind of fault, or `none`.
+pub(crate) fn name(row: &FaultRow) -> &'static str {
+    row.fault.map_or("none", FaultKind::name)
+}
+
+/// Returns what the runs of a row have shown. Under the contract of a job queue, that is how often a
+/// job is handled, in capital letters if it fails the check.
+fn result(row: &FaultRow, has_contract: bool) -> String {
+    match (&row.violated, &row.repetition) {
+        (Some(property), _) if has_contract && property.is_stated_as(NO_JOB_IS_LOST) => {
+            "NEVER".to_owned()
+        }
+        (Some(property), _) if has_contract && property.is_stated_as(ONLY_A_FAULT_REPEATS) => {
+            "TWICE".to_owned()
+        }
+        (Some(property), _) => format!("violated: {property}"),
+        (None, _) if !row.is_checked() => String::new(),
+        (None, Some(repetition)) => match repetition.pause_ms {
+            Some(ms) => format!("twice after a pause of {}", rough_duration_text(ms)),
+            None => "twice".to_owned(),
+        },
+        (None, None) if has_contract => "once".to_owned(),
+        (None, None) => "no violation".to_owned(),
+    }
+}
+
+/// Returns which runs a row rests on, such as `all orders up to 2 wake-ups; 8 episodes`.
+fn coverage(row: &FaultRow) -> String {
+    if row.violated.is_some() {
+        return String::new();
+    }
+    if !row.is_checked() {
+        return "not checked".to_owned();
+    }
+    let mut parts = Vec::from_iter(match row.orders {
+        Orders::Unsearched => None,
+        Orders::Partial => Some("some orders".to_owned()),
+        Orders::UpToWakeups(count) => Some(format!(
+            "all orders up to {}",
+            pluralize(count.into(), "wake-up")
+        )),
+        Orders::UntilStopped => Some("all orders until the workers stop".to_owned()),
+        Orders::All => Some("all orders".to_owned()),
+    });
+    let episodes = pluralize(row.episodes, "episode");
+    match (row.episodes, row.points) {
+        (0, _) => {}
+        (_, 0) => parts.push(episodes),
+        (_, points) => parts.push(format!(
+            "{episodes}, at {} of {}",
+            row.points_hit,
+            pluralize(points, "point")
+        )),
+    }
+    parts.join("; ")
+}
+
+/// Returns the three cells of the heading and of each row, or nothing if the table has no rows.
+pub(crate) fn cells(table: &FaultTable) -> Vec<[String; 3]> {
+    let subject = if table.has_contract {
+        "a job is handled"
+    } else {
+        "result"
+    };
+    let heading = table
+        .rows
+        .first()
+        .map(|_| ["fault", subject, "checked"].map(str::to_owned));
+    let cells = |row| {
+        [
+            name(row).to_owned(),
+            result(row, table.has_contract),
+            coverage(row),
+        ]
+    };
+    heading
+        .into_iter()
+        .chain(table.rows.iter().map(cells))
+        .collect()
+}
+
+/// Renders the table as lines with aligned columns.
+pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
+    let cells = cells(table);
+    // A violated row has no third cell, so a long name of a property does not widen its column.
+    let column = |at: usize| {
+        let followed = cells.iter().filter(|row| !row[at + 1].is_empty());
+        followed.map(|row| width(&row[at])).max().unwrap_or(0)
+    };
+    let line = |[fault, result, checked]: &[String; 3]| {
+        let (first, second) = (padding(fault, column(0)), padding(result, column(1)));
+        format!("{fault}{first}  {result}{second}  {checked}")
+            .trim_end()
+            .to_owned()
+    };
+    cells.iter().map(line).collect()
+}

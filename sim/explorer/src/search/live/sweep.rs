@@ -1,0 +1,174 @@
+//! The *sweep*, which injects one kind of fault at each write and each event of the workers.
+//!
+//! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
+//! between the claim and the handler. Random faults can miss that point for dozens of episodes.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use rowlock_model::fault::FaultKind;
+use rowlock_model::schedule::Loss;
+
+use super::places::{Place, PlaceKind};
+use super::plan::{Fault, Injection, Wakener};
+
+/// What became of the fault that was planned for an episode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Strike {
+    /// No worker has reached the place of the fault.
+    #[default]
+    Unreached,
+    /// The fault cannot happen at its place. For example, a worker has no session to terminate there.
+    Impossible,
+    /// The fault was injected.
+    Hit,
+}
+
+/// The faults of a sweep that remain, and the points at which earlier ones have struck.
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    remaining: VecDeque<Fault>,
+    /// The places that an episode has failed to reach. Each gets one more episode.
+    unreached: BTreeSet<Place>,
+    hit: BTreeSet<Place>,
+}
+
+impl Sweep {
+    /// Plans the faults of one kind for the writes and events among `places`, in the order in which
+    /// the workers reach them after a job arrives. The job's own steps thus come before periodic
+    /// maintenance. A pause lasts for up to `longest` microseconds.
+    pub(super) fn new(
+        kind: FaultKind,
+        places: &[Place],
+        longest: i64,
+        has_producer: bool,
+    ) -> Sweep {
+        // Each way to inject the fault, and whether it follows the step at its place.
+        let ways: &[(Injection, bool)] = match kind {
+            FaultKind::Delay if longest == 0 => &[],
+            FaultKind::Delay if has_producer => &[(Injection::Pause, true)],
+            FaultKind::Delay => &[(Injection::Pause, true), (Injection::Pause, false)],
+            FaultKind::Crash => &[(Injection::Crash, true)],
+            FaultKind::Drop => &[
+                (Injection::Drop(Loss::ReplyLost), false),
+                (Injection::Drop(Loss::NotArrived), false),
+            ],
+            FaultKind::Kill => &[(Injection::Kill, false)],
+        };
+        let mut sweep = Sweep::default();
+        for &place in places.iter().filter(|place| place.is_work()) {
+            for &(injection, is_after) in ways {
+                if place.kind == PlaceKind::Event && injection.needs_statement() {
+                    continue;
+                }
+                let has_late_rival = injection == Injection::Pause && !has_producer;
+                sweep.remaining.push_back(Fault {
+                    injection,
+                    place,
+                    passes: 0,
+                    is_after,
+                    length: longest,
+                    wakener: if has_late_rival && is_after {
+                        Wakener::SamePlace
+                    } else {
+                        Wakener::Nothing
+                    },
+                    has_late_rival,
+                });
+            }
+        }
+        sweep
+    }
+
+    /// Returns the fault for the next episode, or `None` if the sweep is finished.
+    pub(super) fn upcoming(&self) -> Option<Fault> {
+        self.remaining.front().copied()
+    }
+
+    /// Records what became of the [upcoming](Self::upcoming) fault, and moves on to the next.
+    pub(super) fn record(&mut self, strike: Strike) {
+        let Some(fault) = self.remaining.pop_front() else {
+            return;
+        };
+        match strike {
+            Strike::Hit => drop(self.hit.insert(fault.place)),
+            Strike::Unreached if self.unreached.insert(fault.place) => {
+                self.remaining.push_back(fault);
+            }
+            Strike::Unreached | Strike::Impossible => {}
+        }
+    }
+
+    /// Returns the number of episodes that the sweep still needs.
+    pub(super) fn remaining(&self) -> u64 {
+        self.remaining.len() as u64
+    }
+
+    /// Returns the number of points at which all planned faults were tried and one has struck, and
+    /// the number of all points. A place at which the fault is impossible is no point.
+    pub(super) fn coverage(&self) -> (u64, u64) {
+        let open = BTreeSet::from_iter(self.remaining.iter().map(|fault| fault.place));
+        let all = &(&self.hit | &self.unreached) | &open;
+        ((&self.hit - &open).len() as u64, all.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the sweep of a worker that polls, claims a job, handles it and deletes it.
+    fn sweep(kind: FaultKind) -> Sweep {
+        use PlaceKind::{Event, Read, Write};
+        let places = (1..).zip([Read, Write, Event, Write]);
+        let places = places.map(|(site, kind)| Place {
+            program: 0,
+            site,
+            previous: None,
+            kind,
+        });
+        Sweep::new(kind, &Vec::from_iter(places), 1, true)
+    }
+
+    /// Runs a sweep to its end, and returns the sites at which it has aimed its faults.
+    fn sites(sweep: &mut Sweep, strike: fn(u64) -> Strike) -> Vec<u64> {
+        let mut sites = Vec::new();
+        while let Some(fault) = sweep.upcoming() {
+            sites.push(fault.place.site);
+            sweep.record(strike(fault.place.site));
+        }
+        sites
+    }
+
+    #[test]
+    fn a_crash_follows_each_write_and_event_and_a_connection_drops_twice_at_each_write() {
+        assert_eq!(
+            sites(&mut sweep(FaultKind::Crash), |_| Strike::Hit),
+            [2, 3, 4]
+        );
+        assert_eq!(
+            sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
+            [2, 2, 4, 4]
+        );
+    }
+
+    #[test]
+    fn a_point_is_covered_only_when_none_of_its_faults_remains() {
+        let mut drops = sweep(FaultKind::Drop);
+        for expected in [0, 1, 1, 2] {
+            drops.record(Strike::Hit);
+            assert_eq!(drops.coverage(), (expected, 2));
+        }
+    }
+
+    #[test]
+    fn an_unreached_point_is_tried_again_and_an_impossible_one_does_not_count() {
+        let mut kills = sweep(FaultKind::Kill);
+        let strike = |site| match site {
+            2 => Strike::Unreached,
+            3 => Strike::Impossible,
+            _ => Strike::Hit,
+        };
+        assert_eq!(sites(&mut kills, strike), [2, 3, 4, 2]);
+        assert_eq!(kills.coverage(), (1, 2));
+    }
+}
