@@ -4,6 +4,7 @@ use rowlock_model::fault::{
     FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,
 };
 use rowlock_model::live::rough_duration_text;
+use serde::Serialize;
 
 use crate::layout::{padding, pluralize, width};
 
@@ -103,4 +104,66 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
             .to_owned()
     };
     cells.iter().map(line).collect()
+}
+
+/// The table in the JSON output.
+#[derive(Serialize)]
+pub(crate) struct TableObject {
+    rows: Vec<RowObject>,
+    /// The table as the terminal shows it, so that the libraries for tests need not render it.
+    text: String,
+}
+
+#[derive(Serialize)]
+struct RowObject {
+    fault: &'static str,
+    result: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    property: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause_ms: Option<u64>,
+    orders: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wakeups: Option<u32>,
+    episodes: u64,
+    points: u64,
+    points_hit: u64,
+}
+
+impl TableObject {
+    /// Returns `None` if the table has no rows.
+    pub(crate) fn new(table: &FaultTable) -> Option<TableObject> {
+        (!table.rows.is_empty()).then(|| TableObject {
+            rows: table.rows.iter().map(RowObject::new).collect(),
+            text: lines(table).join("\n"),
+        })
+    }
+}
+
+impl RowObject {
+    fn new(row: &FaultRow) -> RowObject {
+        let (orders, wakeups) = match row.orders {
+            Orders::Unsearched => ("none", None),
+            Orders::Partial => ("some", None),
+            Orders::UpToWakeups(count) => ("up-to-wakeups", Some(count)),
+            Orders::UntilStopped => ("until-stopped", None),
+            Orders::All => ("all", None),
+        };
+        RowObject {
+            fault: name(row),
+            result: match (&row.violated, &row.repetition) {
+                (Some(_), _) => "violated",
+                (None, _) if !row.is_checked() => "not-checked",
+                (None, Some(_)) => "repeated",
+                (None, None) => "no-violation",
+            },
+            property: row.violated.as_ref().map(ToString::to_string),
+            pause_ms: row.repetition.as_ref().and_then(|found| found.pause_ms),
+            orders,
+            wakeups,
+            episodes: row.episodes,
+            points: row.points,
+            points_hit: row.points_hit,
+        }
+    }
 }

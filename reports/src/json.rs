@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use crate::blame::{self, BlameView, Interference, StatementView};
 use crate::check::{CaseReport, detail};
+use crate::faults::{self, TableObject};
 use crate::finding::{self, FindingKeys};
 use crate::frame::Frame;
 use crate::plans::{CoverageKeys, PlanObject};
@@ -93,6 +94,8 @@ struct CaseObject<'a> {
     program_runs: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     live: Option<LiveObject>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    faults: Option<TableObject>,
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
@@ -296,6 +299,9 @@ struct CountsObject {
     terminal_states: u64,
     executions: u64,
     waits: u64,
+    /// The steps of its budget that a check of programs has used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<u64>,
     /// A decimal number, or `infinite`.
     #[serde(skip_serializing_if = "Option::is_none")]
     interleavings: Option<String>,
@@ -405,6 +411,7 @@ pub fn case(result: &CaseResult) -> String {
             .map(|(process, text)| (process.as_str(), text.as_str()))
             .collect(),
         live: exploration.and_then(LiveObject::new),
+        faults: exploration.and_then(|e| TableObject::new(&e.faults)),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,
@@ -412,6 +419,7 @@ pub fn case(result: &CaseResult) -> String {
             terminal_states: e.counts.terminal_states,
             executions: e.counts.executions,
             waits: e.counts.waits,
+            steps: Some(e.counts.steps).filter(|steps| *steps > 0),
             interleavings: e.counts.interleavings.map(interleavings),
         }),
     })
@@ -708,6 +716,8 @@ pub fn counterexample(report: &CaseReport, options: &crate::RenderOptions) -> Op
     let mut body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, "-v", options);
     let further = report.result()?.further_findings().into_iter();
     let further = further.map(|text| detail::paragraph(&text, Style::new(), options) + "\n");
+    let table = faults::lines(&report.exploration()?.faults).into_iter();
+    let further = table.map(|line| line + "\n").chain(further);
     let rest = String::from_iter(further) + &detail::acceptance(report, options);
     if !rest.is_empty() {
         body += &format!("\n{rest}");
