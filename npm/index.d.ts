@@ -46,9 +46,9 @@ export interface Options {
   rows?: Many<string>;
 
   /**
-   * SQL that adds a job to a queue. `{n}` in it is replaced by the job's number. This selects the
-   * live mode, for workers that never exit: Rowlock keeps them running, gives them jobs, and tries
-   * random orders and faults instead of all orders.
+   * SQL that adds a job to a queue. `{n}` in it is replaced by the job's number. Rowlock searches the
+   * orders of statements with one job. It then keeps the workers running, and gives them more jobs
+   * under random orders and faults.
    */
   enqueue?: string;
   /**
@@ -58,10 +58,11 @@ export interface Options {
    */
   enqueueCommand?: string;
   /**
-   * How many random trials to run on workers that never exit. Each has a few jobs and at most one
-   * fault. The default is 200. Like `enqueue`, this selects random orders instead of all.
+   * The line that a worker writes to the path in `ROWLOCK_EVENT_FILE` for each job, such as
+   * `job {n} handled`. This adds the properties `no job is lost` and `only a fault repeats a job`,
+   * and the report has a row for each kind of fault.
    */
-  episodes?: number;
+  handled?: string;
   /**
    * The seed of the program's random numbers, and of the orders that are tried on workers that
    * never exit. The default is 1.
@@ -98,17 +99,18 @@ export interface Options {
   /** Connects the program through a transaction pooler that has this many connections to PostgreSQL. */
   pooler?: number;
 
-  /** How many instances may crash in each run. */
-  crashes?: number;
-  /** How many connections the database may terminate in each run. The program keeps running. */
-  kills?: number;
-  /** How many connections may be dropped in each run. */
-  drops?: number;
   /**
-   * How many delays each run may have. A delay is a pause of an instance of the program, or a reply
-   * that is late, so that a timeout fires or the reply to a later statement arrives first.
+   * The faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows a
+   * reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop` breaks
+   * a connection during a statement. A `kill` terminates a session on the server. A number is the
+   * maximum for one run, and is 1 if it is left out. The default is `delay`, or all with `handled`.
    */
-  delays?: number;
+  faults?: string;
+  /**
+   * The amount of work that the check may do, in steps. A step is one reply or timer that the program
+   * gets. The default is 20,000 for `check` and `assertNoViolation`, and 200,000 for the other assertions.
+   */
+  budget?: number | "unlimited";
   /** The longest pause of an instance of the program, in seconds. The default is one hour. */
   maxDelay?: number;
 
@@ -150,8 +152,8 @@ export interface Options {
  * The outcome of a check.
  *
  * `review` means that some run ends differently from running the instances one after another, which
- * may be harmless. `no-violation` means that a random sample of orders had no violation, which is
- * the best result for workers that never exit. `vacuous` means that the check has proved nothing,
+ * may be harmless. `no-violation` means that only some of the runs were checked, because the
+ * budget ran out or a worker never exits. `vacuous` means that the check has proved nothing,
  * for example because the instances never conflicted.
  */
 export type Verdict = "holds" | "no-violation" | "violated" | "review" | "vacuous" | "incomplete" | "unsupported";
@@ -191,6 +193,8 @@ export interface Result {
   live: Record<string, number> | undefined;
   /** Remarks about what the check did not cover. */
   notes: string[];
+  /** The headline of the result, and its table by kind of fault if it has one. */
+  claim: string;
   /** The verdict with its scope and notes, or the counterexample with the programs' output. */
   report: string;
   /** The path of the HTML report of a finding, which shows the rows and locks at each step. */
@@ -207,8 +211,8 @@ export function check(options: Options): Promise<Result>;
 export function assertHolds(options: Options): Promise<Result>;
 
 /**
- * Like `assertHolds`, but also accepts the verdict `no-violation`. Workers that never exit get that
- * weaker verdict, since only random orders are tried on them.
+ * Like `assertHolds`, but also accepts the verdict `no-violation`, which means that only some of the
+ * runs were checked. It then writes the result's `claim` to standard error.
  */
 export function assertNoViolation(options: Options): Promise<Result>;
 

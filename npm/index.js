@@ -15,10 +15,11 @@ const ADVICE = {
     "A concurrent run ends differently from running one after another. If that is harmless, use " +
     "assertReview(), or accept it by running once with `updateBaseline: true`.",
   "no-violation":
-    "A worker that never exits is checked with random schedules, which cannot show that a property " +
-    "holds. Use assertNoViolation().",
+    "Only the runs in the table below were checked. To accept that, call assertNoViolation(). If the " +
+    'budget has ended the search, raise it with `budget: STEPS` or `budget: "unlimited"`.',
 };
-const EXERCISED = ["jobs", "events", "crashes", "pauses", "drops", "overlaps"];
+// The assertions that a partial result cannot satisfy get ten times the budget of the command.
+const ASSERTION_BUDGET = 200_000;
 const CONTROL_CHARACTERS = /[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
 
 class RowlockError extends Error {
@@ -53,7 +54,7 @@ const ARGUMENTS = {
   singleServer: flag("--single-server"),
   enqueue: each("--enqueue"),
   enqueueCommand: each("--enqueue-command"),
-  episodes: each("--episodes"),
+  handled: each("--handled"),
   seed: each("--seed"),
   never: each("--never"),
   atEnd: each("--at-end"),
@@ -63,10 +64,8 @@ const ARGUMENTS = {
   guarantees: (names) => (names.length > 0 ? [`--guarantee=${[names].flat().join(",")}`] : []),
   ignore: each("--ignore"),
   pooler: each("--pooler"),
-  crashes: each("--crashes"),
-  kills: each("--kills"),
-  drops: each("--drops"),
-  delays: each("--delays"),
+  faults: each("--faults"),
+  budget: each("--budget"),
   maxDelay: each("--max-delay", duration),
   isolation: each("--isolation"),
   on: each("--on"),
@@ -124,16 +123,17 @@ function parseObjects(stdout) {
   return objects;
 }
 
+const claim = ({ found, faults }) => (faults ? `${found}\n${faults.text}` : found);
+
 function describeSize({ live, counts, program_runs: runs }) {
-  if (live) return EXERCISED.map((name) => `${name}: ${live[name]}`).join(", ");
-  return counts && runs && `states: ${counts.states}, program runs: ${runs}`;
+  return !live && counts && runs && `states: ${counts.states}, program runs: ${runs}`;
 }
 
 function describe({ case: found, counterexample }) {
   const notes = (found.notes ?? []).map((note) => `note: ${note}`);
   if (counterexample) return [counterexample.text, ...notes].join("\n").trim();
   const lines = [
-    found.found,
+    claim(found),
     !found.found.includes(found.detail ?? "") && found.detail,
     describeSize(found),
     found.scope && `scope: ${found.scope}`,
@@ -166,6 +166,7 @@ function makeResult(objects, diagnostics, htmlReport) {
     counts: Object.fromEntries(counts.map(([name, count]) => [name, Number(count)])),
     live: found.live,
     notes: found.notes ?? [],
+    claim: claim(found).replace(CONTROL_CHARACTERS, "\ufffd"),
     report: parts.filter(Boolean).join("\n\n").replace(CONTROL_CHARACTERS, "\ufffd"),
     htmlReport,
   };
@@ -187,7 +188,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
   let htmlReport;
   try {
-    const run = ["run", "--format=json", "--draw", "--color=never", `--html=${report}`, ...words];
+    const run = ["run", "--node-test", "--format=json", "--draw", "--color=never", `--html=${report}`, ...words];
     const { status, stdout, stderr } = await execute([...run, "--", ...program], { cwd, env, signal });
     const diagnostics = stderr.replace(`HTML report: ${report}\n`, "");
     const objects = VERDICT_EXIT_CODES.includes(status) ? parseObjects(stdout) : {};
@@ -212,8 +213,15 @@ function failToPass(expected, result) {
   fail([problem, ADVICE[result.verdict]].filter(Boolean).join("\n"), result);
 }
 
+/** Like `check`, with a larger default budget and with further `words` for `rowlock run`. */
+function checkThoroughly({ budget, options = [], ...others }, ...words) {
+  const all = [options, words].flat();
+  if (!all.some((word) => /^--budget(=|$)/.test(word))) budget ??= ASSERTION_BUDGET;
+  return check({ ...others, budget, options: all });
+}
+
 async function assertHolds(options) {
-  const result = await check(options);
+  const result = await checkThoroughly(options, "--search-first");
   if (!result.passes || result.verdict === "no-violation") failToPass("holds", result);
   return result;
 }
@@ -221,11 +229,13 @@ async function assertHolds(options) {
 async function assertNoViolation(options) {
   const result = await check(options);
   if (!result.passes) failToPass("no violation", result);
+  // Some test runners hide what a test that passes has written to the `console`.
+  if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.claim}\n`);
   return result;
 }
 
 async function assertViolated(options, name) {
-  const result = await check(options);
+  const result = await checkThoroughly(options);
   if (result.verdict !== "violated" || ![undefined, result.property].includes(name)) {
     fail(`expected ${name === undefined ? "a violation" : `violated: ${name}`}, found ${summary(result)}`, result);
   }
@@ -236,7 +246,7 @@ async function assertViolated(options, name) {
 }
 
 async function assertReview(options, kind) {
-  const result = await check(options);
+  const result = await checkThoroughly(options);
   if (result.verdict !== "review" || ![undefined, result.kind].includes(kind)) {
     fail(`expected ${kind === undefined ? "review" : `review: ${kind}`}, found ${summary(result)}`, result);
   }

@@ -47,8 +47,8 @@ def workloads():
     return {
         "closure": Workload([closure], "one_job.sql", ["--max-states=700"], is_closure=True),
         "short": Workload([sys.executable, "short.py"], "lease.sql", [never], "sim:mysql"),
-        "threads": Workload([sys.executable, "threads.py"], "queue.sql", [*QUEUE, "--episodes=3"]),
-        "node": Workload(["node", "worker.cjs"], "queue.sql", [*QUEUE, "--episodes=10"]),
+        "threads": Workload([sys.executable, "threads.py"], "queue.sql", [*QUEUE, "--budget=3000"]),
+        "node": Workload(["node", "worker.cjs"], "queue.sql", [*QUEUE, "--budget=4000"]),
     }
 
 

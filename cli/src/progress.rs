@@ -31,7 +31,7 @@ const NO_PROGRESS_LINES: &str = "ROWLOCK_TEST_NO_PROGRESS_LINES";
 /// Follows the first line of progress of a Rust test.
 const HOW_TO_SHORTEN: &str = "ROWLOCK_MAX_TIME=2min sets a time limit, and ROWLOCK_FIXES=never \
     skips the search for a fix; a search is shorter with fewer jobs, with fewer concurrent tasks in \
-    each client, or with `.delays(0)`, which leaves out timeouts and expiring leases";
+    each client, or with `.faults(\"none\")`, which leaves out timeouts and expiring leases";
 
 /// What a check is doing, and how the user could shorten it.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ fn debug(label: &str, edit: impl Fn(&str) -> String) -> (i32, String) {
         .args([
             "run",
             "--setup=schema.sql",
-            "--delays=0",
+            "--faults=none",
             "--at-most-once=wrote *",
         ])
         .args(["--", "sh", "-c", &shell_command(WORKER)])

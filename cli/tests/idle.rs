@@ -6,7 +6,7 @@ const CLAIM: &str = "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n";
 
 /// Checks two workers without delays, and returns the exit code with the output on one line.
 fn check(property: &str, worker: &str) -> (i32, String) {
-    let options = [property, "--delays=0"];
+    let options = [property, "--faults=none"];
     let (code, text) = run(directory().path(), &options, &shell_command(worker));
     (code, Vec::from_iter(text.split_whitespace()).join(" "))
 }
@@ -103,7 +103,7 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
     let worker = shell_command(&format!("{CLAIM}; sleep 1; stop-when-idle; {work}"));
     let never = "--never=SELECT n FROM counter WHERE n > 15";
     let with = |repeats: &str| {
-        let options = [never, "--count=1", "--delays=0", repeats];
+        let options = [never, "--count=1", "--faults=none", repeats];
         run(directory().path(), &options, &worker)
     };
     assert_reports(&with("--program-repeats=10"), 0, &["`--program-repeats`"]);

@@ -160,7 +160,7 @@ fn a_file_that_is_not_a_scenario_gets_one_line() {
 #[test]
 fn check_names_the_key_for_every_option_of_run() {
     let check = |option: &str| rowlock(Path::new("."), &["check", "job.toml", option, "1"]);
-    assert_reports(&check("--crashes"), 2, &["`bounds = { crashes = ... }`"]);
+    assert_reports(&check("--faults"), 2, &["`bounds = { faults = ... }`"]);
     let of_run = crate::help::options("run");
     let of_check = crate::help::options("check");
     assert!(of_run.contains("--may-fail") && !of_check.contains("--may-fail"));

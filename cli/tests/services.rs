@@ -40,27 +40,35 @@ fn each_instance_gets_a_recorded_response_of_its_own() {
 #[test]
 fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
     let service = stub();
-    let charge = |key: &str, crashes: &str| {
+    let charge = |key: &str, faults: &str| {
         let statements = format!(
             "BEGIN; SELECT n FROM counter WHERE n = 0 FOR UPDATE; exit-unless-row; \
              call POST /charges?api_key=s3cret {key}; UPDATE counter SET n = :last; COMMIT"
         );
-        let options = ["--at-most-once=POST * *", crashes];
+        let options = ["--at-most-once=POST * *", faults];
         check(&service, &options, &statements)
     };
-    assert_reports(&charge("", "--crashes=0"), 0, &[" holds "]);
-    let repeated = charge("", "--crashes=1");
+    assert_reports(&charge("", "--faults=delay"), 0, &[" holds "]);
+    let repeated = charge("", "--faults=delay,crash");
     assert_reports(&repeated, 1, &["happened twice for `POST /charges"]);
     assert!(repeated.1.contains("`POST /charges?api_key=***"));
-    assert_reports(&charge("invoice-1", "--crashes=1"), 0, &[" holds "]);
-    assert_reports(&charge(":uuid", "--crashes=1"), 1, &["happened twice"]);
+    assert_reports(
+        &charge("invoice-1", "--faults=delay,crash"),
+        0,
+        &[" holds "],
+    );
+    assert_reports(
+        &charge(":uuid", "--faults=delay,crash"),
+        1,
+        &["happened twice"],
+    );
 }
 
 #[test]
 fn a_worker_that_stops_as_idle_before_its_call_does_not_pass() {
     let worker = "stop-when-idle; UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; poll 5; \
                   sleep 1; call POST /charges; UPDATE counter SET n = :last; again";
-    let options = ["--never=SELECT n FROM counter WHERE n > 1", "--delays=0"];
+    let options = ["--never=SELECT n FROM counter WHERE n > 1", "--faults=none"];
     let checked = check(&stub(), &options, worker);
     assert_reports(&checked, 3, &["vacuous", "/charges"]);
 }

@@ -61,7 +61,7 @@ fn a_pause_changes_the_age_of_a_row_that_a_program_reads() {
 #[ignore = "long"]
 fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
     let worker = shell_command("SELECT 1 WHERE pg_try_advisory_lock(1); poll 1; SELECT 2");
-    let options = ["--never=SELECT WHERE false", "--delays=1"];
+    let options = ["--never=SELECT WHERE false", "--faults=delay=1"];
     let checked = run(directory().path(), &options, &worker);
     assert_reports(&checked, 0, &[" holds ", "wakes up many times"]);
 }
@@ -85,9 +85,9 @@ fn one_delay_holds_a_statement_back_until_any_later_reply() {
     let updates = String::from_iter((1..=6).map(|n| format!("UPDATE counter SET n = {n}; ")));
     let worker = format!("spawn SELECT n FROM counter; {updates}join; report saw :last");
     let check = |event, delays| check_alone(&shell_command(&worker), event, &[delays]);
-    assert_reports(&check("saw 4", "--delays=0"), 0, &["no delays"]);
+    assert_reports(&check("saw 4", "--faults=none"), 0, &["no delays"]);
     for event in ["saw 4", "saw 6"] {
-        assert_reports(&check(event, "--delays=1"), 1, &[event]);
+        assert_reports(&check(event, "--faults=delay=1"), 1, &[event]);
     }
 }
 
@@ -95,7 +95,10 @@ fn one_delay_holds_a_statement_back_until_any_later_reply() {
 fn a_statement_after_a_timer_passes_the_slow_statement_within_the_same_delay() {
     let worker =
         "spawn UPDATE counter SET n = 1 WHERE n = 2; sleep 5; UPDATE counter SET n = 2; join";
-    let options = ["--at-end=SELECT FROM counter WHERE n = 1", "--delays=1"];
+    let options = [
+        "--at-end=SELECT FROM counter WHERE n = 1",
+        "--faults=delay=1",
+    ];
     let found = check_alone(&shell_command(worker), "nothing", &options);
     assert_reports(&found, 1, &["violated: at end"]);
 }
@@ -133,8 +136,8 @@ fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
         )
     };
     assert_reports(&check(&[]), 1, &["pauses for", "`--max-delay` below"]);
-    assert_reports(&check(&["--delays=0"]), 0, &["no delays"]);
-    let short = check(&["--delays=1", "--max-delay=10s"]);
+    assert_reports(&check(&["--faults=none"]), 0, &["no delays"]);
+    let short = check(&["--faults=delay=1", "--max-delay=10s"]);
     assert_reports(&short, 0, &["of up to 10 s"]);
 }
 
@@ -193,7 +196,7 @@ fn a_lease_gets_a_second_delay_however_it_is_written() {
         let worker = shell_command(&format!("{take}; {take}; INSERT INTO counter VALUES (7)"));
         let never = "--never=SELECT FROM counter WHERE n = 7 HAVING count(*) > 1";
         let check = |options: &[&str]| run(directory().path(), options, &worker);
-        assert_reports(&check(&[never, "--delays=1"]), 0, &["1 delay"]);
+        assert_reports(&check(&[never, "--faults=delay=1"]), 0, &["1 delay"]);
         assert_reports(&check(&[never]), 1, &["violated: never"]);
     }
 }
@@ -218,9 +221,9 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
             &worker,
         )
     };
-    assert_reports(&check("--delays=0"), 0, &["no delays"]);
+    assert_reports(&check("--faults=none"), 0, &["no delays"]);
     assert_reports(
-        &check("--delays=1"),
+        &check("--faults=delay=1"),
         1,
         &["  start\n", "`--max-delay` below 31 s"],
     );
@@ -300,7 +303,7 @@ fn a_long_job_outlasts_its_lease_without_a_pause() {
             "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR {has_expired}) \
              RETURNING n; poll 50; report acknowledged; sleep 200; UPDATE counter SET n = 1"
         ));
-        let options = [&ACKNOWLEDGED_ONCE[..], &["--delays=0"]].concat();
+        let options = [&ACKNOWLEDGED_ONCE[..], &["--faults=none"]].concat();
         let found = run(directory().path(), &options, &worker);
         assert_reports(&found, 1, &["violated: acknowledged"]);
         assert!(!found.1.contains("pauses for"), "{}", found.1);
@@ -378,13 +381,13 @@ fn a_stopped_search_says_what_multiplies() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let options = [
         "--never=SELECT WHERE false",
-        "--delays=9",
+        "--faults=delay=9",
         "--max-states=150",
     ];
     let expected = [
         "no violation w",
         "reruns of `sh` were needed to explore",
-        "set `--delays` to",
+        "pass `--faults ",
     ];
     assert_reports(&run(directory().path(), &options, &worker), 3, &expected);
 }
@@ -394,12 +397,12 @@ fn a_stopped_search_says_what_multiplies() {
 fn a_program_may_connect_anew_for_every_statement() {
     let round = "SELECT 1; reconnect; ".repeat(5) + "sleep 1; ";
     let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
-    let checked = check_alone(&worker, "end", &["--delays=0"]);
+    let checked = check_alone(&worker, "end", &["--faults=none"]);
     assert_reports(&checked, 0, &[" holds "]);
     // Without a sleep, the server could notice the closed connections in many orders, none of which matters.
     let rounds = (0..210).map(|n| format!("SELECT {n}; reconnect; "));
     let worker = shell_command(&(String::from_iter(rounds) + "SELECT 2"));
-    let checked = check_alone(&worker, "end", &["--delays=0", "--max-states=1500"]);
+    let checked = check_alone(&worker, "end", &["--faults=none", "--max-states=1500"]);
     assert_reports(&checked, 0, &[" holds ", "211 statements"]);
 }
 
@@ -519,7 +522,7 @@ fn a_crash_can_come_between_a_reply_and_an_event() {
     let worker = shell_command(
         "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; exit-unless-row; report done",
     );
-    let options = ["--crashes", "1", "--at-least-once", "done"];
+    let options = ["--faults", "delay,crash", "--at-least-once", "done"];
     let lost = run(directory().path(), &options, &worker);
     assert_reports(&lost, 1, &["violated: done at least once"]);
 }
@@ -540,7 +543,7 @@ fn instances_have_different_random_numbers_and_the_servers_time() {
     );
     let options = [
         // A pause would come between the reading and the statement.
-        "--delays=0",
+        "--faults=none",
         "--never",
         "SELECT n FROM counter GROUP BY n HAVING count(*) > 1",
         "--never",

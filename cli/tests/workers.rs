@@ -29,7 +29,7 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
         "DELETE FROM counter WHERE n = (SELECT n FROM counter LIMIT 1 FOR UPDATE SKIP LOCKED) \
          RETURNING n; poll 3000; report job :last handled; again",
     );
-    let found = check(&["--crashes=1"], &worker);
+    let found = check(&["--faults=delay,crash"], &worker);
     let expected = [
         "handled` was never reported",
         "crashes in step",
@@ -52,7 +52,7 @@ fn a_lost_job_is_shown_until_it_is_given_up() {
         "UPDATE counter SET due",
         "DELETE FROM counter WHERE n = 1",
     ];
-    assert_reports(&check(&["--episodes=2"], &worker), 1, &expected);
+    assert_reports(&check(&["--budget=3000"], &worker), 1, &expected);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_finding_shows_the_write_that_came_too_late() {
 #[test]
 fn a_lease_of_hours_is_not_a_lost_job() {
     let (code, text) = check(
-        &["--crashes=1", "--episodes=12"],
+        &["--faults=delay,crash", "--budget=4000"],
         &leasing_worker("8 hours"),
     );
     let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
@@ -96,7 +96,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
 
 #[test]
 fn the_writes_of_workers_are_noticed_behind_a_pooler() {
-    let options = ["--pooler=2", "--episodes=6", "--delays=0"];
+    let options = ["--pooler=2", "--budget=3000", "--faults=none"];
     let checked = check(&options, &leasing_worker("1 hour"));
     assert_reports(&checked, 0, &["no violation in 6 episodes"]);
 }
@@ -118,7 +118,7 @@ fn check_producer(producer: &str, work: &str, options: &[&str]) -> (i32, String)
         producer,
         once,
         "--count=1",
-        "--episodes=12",
+        "--budget=4000",
     ];
     let (code, text) = run(directory().path(), &[&common, options].concat(), &worker);
     (code, Vec::from_iter(text.split_whitespace()).join(" "))
@@ -153,14 +153,14 @@ fn a_job_is_not_added_again_if_the_producer_has_committed_before_it_failed() {
 #[test]
 fn a_producer_that_times_out_without_a_fault_ends_the_check() {
     let producer = format!("--enqueue={IMPATIENT_INSERT}");
-    let checked = check_producer(&producer, "sleep 60; ", &["--delays=0"]);
+    let checked = check_producer(&producer, "sleep 60; ", &["--faults=none"]);
     assert_reports(&checked, 2, &["a job could not be added", "lock timeout"]);
 }
 
 #[test]
 fn a_handler_that_never_runs_does_not_pass() {
     let idle = shell_command("SELECT n FROM counter WHERE n < 0; poll 600; report job 0 handled");
-    let options = ["--at-most-once=job * handled", "--episodes=2"];
+    let options = ["--at-most-once=job * handled", "--budget=3000"];
     let checked = run(directory().path(), &options, &idle);
     assert_reports(&checked, 3, &["vacuous: no worker reported an event"]);
 }
@@ -168,7 +168,11 @@ fn a_handler_that_never_runs_does_not_pass() {
 #[test]
 #[ignore = "long"]
 fn a_pattern_that_matches_no_event_does_not_pass_beside_another() {
-    let options = ["--at-most-once=job * done", "--episodes=2", "--delays=0"];
+    let options = [
+        "--at-most-once=job * done",
+        "--budget=3000",
+        "--faults=none",
+    ];
     let checked = check(&options, &leasing_worker("1 minute"));
     assert_reports(
         &checked,
@@ -224,7 +228,7 @@ fn a_finding_does_not_depend_on_the_number_of_threads() {
 #[ignore = "long"]
 fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
     let worker = leasing_worker("24 hours").replace("DELETE FROM counter WHERE n = :last; ", "");
-    let found = check(&["--at-most-once=job * handled", "--episodes=4"], &worker);
+    let found = check(&["--at-most-once=job * handled", "--budget=3000"], &worker);
     assert_reports(&found, 1, &["happened twice", "this run has no fault"]);
 }
 
@@ -232,9 +236,9 @@ fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
 #[ignore = "long"]
 fn a_pass_says_which_deadlines_were_not_reached() {
     let worker = leasing_worker("1 minute");
-    let checked = check(&["--episodes=4", "--count=1"], &worker);
+    let checked = check(&["--budget=3000", "--count=1"], &worker);
     assert_reports(&checked, 0, &["deadlines more than 24 h after"]);
-    let hurried = check(&["--episodes=4", "--count=1", "--max-delay=1s"], &worker);
+    let hurried = check(&["--budget=3000", "--count=1", "--max-delay=1s"], &worker);
     assert_reports(&hurried, 0, &["lets time pass faster", "--max-delay"]);
 }
 
@@ -242,7 +246,7 @@ fn a_pass_says_which_deadlines_were_not_reached() {
 fn an_event_at_the_start_of_a_worker_is_not_work() {
     let idle = shell_command("report ready; SELECT n FROM counter WHERE n < 0; poll 3000");
     let never = "--never=SELECT 1 FROM counter WHERE n < 0";
-    let options = [JOBS[1], never, "--episodes=2", "--count=1"];
+    let options = [JOBS[1], never, "--budget=3000", "--count=1"];
     let checked = run(directory().path(), &options, &idle);
     assert_reports(&checked, 3, &["nothing shows that a job was handled"]);
 }
@@ -251,7 +255,7 @@ fn an_event_at_the_start_of_a_worker_is_not_work() {
 #[ignore = "long"]
 fn a_worker_starts_again_while_another_is_active() {
     let worker = leasing_worker("1 minute").replace("poll 30", "exit-unless-row");
-    let checked = check(&["--crashes=1", "--episodes=8"], &worker);
+    let checked = check(&["--faults=delay,crash", "--budget=4000"], &worker);
     assert_reports(&checked, 0, &["no violation in 8 episodes"]);
 }
 
@@ -273,7 +277,7 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
 #[test]
 fn the_seed_of_the_command_line_replaces_that_of_the_file() {
     let directory = directory();
-    let scenario = "title = 'seed'\ndatabases = ['postgres']\nepisodes = 1\nseed = 5\n\
+    let scenario = "title = 'seed'\ndatabases = ['postgres']\nbudget = 3000\nseed = 5\n\
                     [[process]]\nname = 'worker'\ncommand = ['true']\n";
     std::fs::write(directory.path().join("seed.toml"), scenario).unwrap();
     let check = |options: &[&str]| {

@@ -53,7 +53,7 @@ fn two_workers(finish: &str) -> Explorer {
             serve(db.url(), &finish, db.idle()).await
         })
         .count(2)
-        .crashes(1)
+        .faults("delay,crash")
         .never(
             "one delivery per job",
             "SELECT job_id FROM delivery GROUP BY 1 HAVING count(*) > 1",
@@ -87,7 +87,7 @@ fn a_mail_can_be_sent_twice() {
 fn the_job_of_a_crashed_worker_is_recovered() {
     two_workers(FENCED)
         .enqueue("INSERT INTO job (id) VALUES ({n})")
-        .episodes(20)
+        .budget(5000)
         .at_end(
             "all jobs are done",
             "SELECT id FROM job WHERE done_at IS NULL",

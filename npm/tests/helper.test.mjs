@@ -12,7 +12,7 @@ const claim = {
   command: ["node", "drivers/claim.js"],
   setup: "drivers/schema.sql",
   never: "SELECT id FROM job WHERE runs > 1",
-  delays: 0,
+  faults: "none",
 };
 const locked = { ...claim, command: "node drivers/claim.js --lock" };
 
@@ -69,14 +69,14 @@ test("a worker that never exits passes, but does not hold", hasVirtualTime ? lon
     command: ["node", "polling/worker.js", "--fence"],
     setup: "polling/schema.sql",
     enqueue: "INSERT INTO job (id) VALUES ({n})",
-    atLeastOnce: "job {n} acknowledged",
-    episodes: 10,
+    handled: "job {n} acknowledged",
+    budget: 4000,
     seed: 2,
   };
   const result = await assertNoViolation(worker);
   assert.equal(result.verdict, "no-violation");
-  assert.match(result.report, /^no violation in 10 episodes \(seed 2\)/);
-  assert.ok(result.live.jobs >= 10);
+  assert.match(result.claim, /^no violation: .*\nfault +a job is handled/);
+  assert.ok(result.live.jobs > 0);
   await assert.rejects(assertHolds(worker), { message: /found no-violation\n.*assertNoViolation/ });
 });
 
@@ -102,9 +102,9 @@ test("the command accepts every option, and an invalid setup is an error", async
     ...{ setupCommand: "true", rows: ["NOT SQL"], count: 3, mayFail: true, allowNetwork: true },
     ...{ allowServices: ["localhost:1"], trustServices: "localhost:2", atEnd: "SELECT 1", ignore: "job.runs" },
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
-    ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
+    ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, faults: "crash,drop,kill", maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
-    ...{ failOn: "violated", updateBaseline: false, seed: 2, maxTime: 86_400, pooler: 2, kills: 1 },
+    ...{ failOn: "violated", updateBaseline: false, seed: 2, maxTime: 86_400, pooler: 2, budget: "unlimited" },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

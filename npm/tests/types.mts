@@ -4,7 +4,7 @@ import { type Result, RowlockError, assertHolds, assertNoViolation, assertViolat
 const result: Result = await check({ command: ["node", "worker.js"], setup: new URL("file:///schema.sql") });
 await assertHolds({ command: "node app.js", requests: [{ method: "POST", path: "/", body: { id: 1 } }] });
 await assertViolated({ command: "./worker", never: ["SELECT 1"], signal: AbortSignal.timeout(1) }, result.property);
-(await assertNoViolation({ command: "./worker", enqueue: "SELECT {n}", episodes: 20 })).live?.jobs satisfies number | undefined;
+(await assertNoViolation({ command: "./worker", enqueue: "SELECT {n}", handled: "job {n} handled", faults: "crash", budget: "unlimited" })).live?.jobs satisfies number | undefined;
 new RowlockError() satisfies Error;
 
 // @ts-expect-error The command is required.

@@ -43,7 +43,7 @@ def check(directory, code, before_start=None):
         "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
     )
     options = ["--setup=schema.sql", "--at-end=SELECT n FROM counter WHERE n <> 3", "--count=3"]
-    options += ["--delays=0", "--timings", "--real-server=never"]
+    options += ["--faults=none", "--timings", "--real-server=never"]
     result = subprocess.run(
         [find_binary(), "run", *options, "--", sys.executable, "program.py"],
         cwd=directory,

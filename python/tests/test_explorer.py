@@ -156,8 +156,8 @@ def test_an_unseeded_token_is_nondeterministic(rowlock, token, monkeypatch):
 
 
 def test_faults_are_injected():
-    two(Explorer(), increment).crashes(1).assert_violated(LOST_UPDATE[0])
-    two(Explorer(), increment, may_fail=True).drops(1).assert_violated(LOST_UPDATE[0])
+    two(Explorer(), increment).faults("delay,crash").assert_violated(LOST_UPDATE[0])
+    two(Explorer(), increment, may_fail=True).faults("delay,drop").assert_violated(LOST_UPDATE[0])
 
 
 def test_the_isolation_level_applies(rowlock):

@@ -32,7 +32,7 @@ def work(url, autocommit):
 
 def queue(rowlock, autocommit):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=autocommit), count=2)
-    rowlock.enqueue("INSERT INTO job VALUES ({n})").crashes(1).delays(0).episodes(20)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").faults("crash").budget(5000)
     return rowlock.at_least_once("no job is lost", "job {n} handled")
 
 
@@ -51,7 +51,7 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
                     report(f"job {job[0]} handled")
                 time.sleep(60)
 
-    rowlock.setup("CREATE TABLE job (id int, done bool)").process(claim, count=2).delays(0)
+    rowlock.setup("CREATE TABLE job (id int, done bool)").process(claim, count=2).faults("none")
     rowlock.enqueue("INSERT INTO job VALUES ({n}, false)").at_most_once("once", "job * handled")
     assert "Check then act: claim-" in rowlock.assert_violated("once").report
 
@@ -69,7 +69,7 @@ def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
                 guard.execute("SELECT pg_advisory_unlock(1)")
             time.sleep(600)
 
-    rowlock.setup(SCHEMA).process(guarded, count=2).kills(1).delays(0).episodes(40)
+    rowlock.setup(SCHEMA).process(guarded, count=2).faults("kill").budget(5000)
     rowlock.enqueue("INSERT INTO job VALUES ({n})").at_most_once("once", "job * handled")
     rowlock.assert_violated("once")
 
@@ -88,29 +88,31 @@ def test_the_ping_of_a_worker_fails_after_an_idle_timeout(rowlock):
                         report(f"job {job[0]} handled")
             time.sleep(600)
 
-    rowlock.setup(SCHEMA).process(pinging).allow_no_contention().delays(0).episodes(2)
+    rowlock.setup(SCHEMA).process(pinging).allow_no_contention().faults("none").budget(3000)
     rowlock.enqueue("INSERT INTO job VALUES ({n})").at_most_once("once", "job * handled")
     rowlock.assert_violated("once")
 
 
 def test_faults_are_aimed_at_writes_behind_a_pooler(rowlock):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True)).pooler(2)
-    rowlock.enqueue("INSERT INTO job VALUES ({n})").drops(1).delays(0).episodes(20)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").faults("drop").budget(5000)
     # The verdict is `vacuous` unless a connection was lost at a statement that is known to write.
     rowlock.at_most_once("once", "job * handled").allow_no_contention().assert_no_violation()
 
 
-def test_a_pass_is_not_called_holds(rowlock):
+def test_a_pass_is_not_called_holds(rowlock, request):
     result = queue(rowlock, autocommit=False).seed(2).assert_no_violation()
     assert result.verdict == "no-violation"
-    assert result.report.startswith("no violation in 20 episodes (seed 2)")
+    assert result.report.startswith("no violation in ")
+    assert "\ncrash  no violation" in result.claim
+    assert request.node.user_properties == [("rowlock_no_violation", result.claim)]
     assert result.live["jobs"] >= 20
     with pytest.raises(AssertionError, match=r"found no-violation\n.*assert_no_violation"):
         rowlock.assert_holds()
 
 
 def test_a_pass_names_the_known_differences_that_apply(rowlock):
-    explorer = queue(rowlock, autocommit=False).crashes(0).episodes(10)
+    explorer = queue(rowlock, autocommit=False).faults("none").budget(4000)
     explorer.setup("ALTER TABLE job ADD place point DEFAULT '(1, 2)'")
     explorer.enqueue("INSERT INTO job VALUES ({n}, '(3, 4)')")
     assert "kept as it was written" in " ".join(explorer.assert_no_violation().report.split())
@@ -130,7 +132,7 @@ for count, line in enumerate(sys.stdin, 1):
 
 def queue_with_producer(rowlock, behavior):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=False), count=2)
-    rowlock.enqueue_command([sys.executable, "-c", PRODUCER, behavior]).delays(0).episodes(10)
+    rowlock.enqueue_command([sys.executable, "-c", PRODUCER, behavior]).faults("none").budget(4000)
     return rowlock.at_least_once("no job is lost", "job {n} handled")
 
 

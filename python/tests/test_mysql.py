@@ -59,10 +59,10 @@ BOTH = ("both or neither", "SELECT 1 FROM job HAVING sum(runs) = 1")
 
 @pytest.mark.usefixtures("real_server")
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["kills", "drops"])
+@pytest.mark.parametrize("fault", ["kill", "drop"])
 def test_a_fault_reaches_a_ping(rowlock, fault):
     rowlock.on("sim:mariadb").setup(SCHEMA).process(run_both).allow_no_contention().never(*BOTH)
-    getattr(rowlock, fault)(1).confirm()
+    rowlock.faults(f"delay,{fault}").confirm()
     assert rowlock.assert_violated(BOTH[0]).confirmation == "confirmed"
 
 
@@ -75,6 +75,7 @@ def test_a_ping_fails_after_an_idle_timeout(rowlock):
 
 
 def test_a_pass_says_when_a_program_notices_a_terminated_session(rowlock):
-    rowlock.on("sim:mysql").setup(SCHEMA).process(partial(claim, lock="FOR UPDATE")).kills(1)
+    rowlock.on("sim:mysql").setup(SCHEMA).process(partial(claim, lock="FOR UPDATE"))
+    rowlock.faults("delay,kill")
     result = rowlock.allow_no_contention().never(*RUNS_ONCE).assert_holds()
     assert "only when it next used that connection" in " ".join(result.report.split())

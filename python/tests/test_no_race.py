@@ -101,7 +101,7 @@ def fenced_lease(url):
     ],
 )
 def test_a_correct_program_holds(rowlock, program, crashes):
-    explorer = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes)
+    explorer = rowlock.setup(SCHEMA).process(program, count=2).faults(f"delay,crash={crashes}")
     # A crash can leave a report of undone work, a row without its message, or a claim.
     if crashes and program in (drain, unique_token, fenced_lease):
         explorer.assert_review("differs")
@@ -163,7 +163,7 @@ def test_an_error_that_needs_concurrency_fails_until_it_is_accepted(rowlock, tmp
         if not db.execute("SELECT 1 FROM log").fetchone():
             db.execute("INSERT INTO log (code) VALUES ('only')")
 
-    rowlock.setup(SCHEMA).process(program, count=2).delays(0)
+    rowlock.setup(SCHEMA).process(program, count=2).faults("none")
     with pytest.raises(AssertionError, match=r"(?s)found review: error.*Unhandled error; the data"):
         rowlock.assert_holds()
     assert rowlock.fail_on("violated").assert_holds().verdict == "review"

@@ -42,5 +42,5 @@ def take_lease():
 
 def test_the_first_statement_of_a_program_can_arrive_after_its_own_deadline(rowlock):
     rowlock.setup("CREATE TABLE lease AS SELECT NULL::timestamptz AS until, false AS is_lost")
-    rowlock.process(take_lease).allow_no_contention().delays(1)
+    rowlock.process(take_lease).allow_no_contention().faults("delay=1")
     rowlock.never("lost", "SELECT 1 FROM lease WHERE is_lost").assert_violated("lost")

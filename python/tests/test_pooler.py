@@ -36,13 +36,15 @@ def test_a_lock_that_stays_on_a_server_connection_gets_advice_and_no_trial_of_fi
     assert "No fix was found" not in report
 
 
-@pytest.mark.parametrize("option", ["--kills", "--pooler"])
-def test_an_option_that_needs_the_simulator_is_named(option, tmp_path):
+@pytest.mark.parametrize(
+    ("option", "name"), [("--faults=kill", "the fault `kill`"), ("--pooler=1", "--pooler")]
+)
+def test_an_option_that_needs_the_simulator_is_named(option, name, tmp_path):
     setup = tmp_path / "schema.sql"
     setup.write_text(SCHEMA)
-    command = [find_binary(), "run", "--setup", setup, option, "1", "--on", "postgres", "true"]
+    command = [find_binary(), "run", "--setup", setup, option, "--on", "postgres", "true"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.stderr.startswith(f"error: {option} is not supported on a real database")
+    assert result.stderr.startswith(f"error: {name} is not supported on a real database")
 
 
 @pytest.mark.long
@@ -103,7 +105,7 @@ def test_a_search_does_not_move_to_a_server_without_its_pooler(rowlock):
 
 @pytest.mark.usefixtures("real_server")
 def test_a_server_confirms_a_session_that_is_terminated_before_its_first_statement(rowlock):
-    explorer = alone(rowlock, sending(INCREMENT)).kills(1).confirm()
+    explorer = alone(rowlock, sending(INCREMENT)).faults("delay,kill").confirm()
     explorer.at_end("it has counted", "SELECT n FROM counter WHERE n = 0")
     assert explorer.assert_violated("it has counted").confirmation == "confirmed"
 
@@ -121,7 +123,7 @@ def test_a_listener_learns_that_its_session_is_terminated(rowlock):
         if select.select([connection], [], [], 600)[0]:
             sending(INCREMENT)(url)
 
-    explorer = alone(rowlock, listener).kills(1).confirm()
+    explorer = alone(rowlock, listener).faults("delay,kill").confirm()
     explorer.never("it has reconnected", "SELECT n FROM counter WHERE n = 1")
     assert explorer.assert_violated("it has reconnected").confirmation == "confirmed"
 
@@ -141,8 +143,8 @@ def test_a_lost_update_is_explained_by_the_loss_of_its_lock(rowlock):
             except psycopg.OperationalError:
                 guard.close()
 
-    explorer = rowlock.setup(SCHEMA).process(program, count=2).kills(1).options("--fixes=always")
-    result = explorer.check()
+    explorer = rowlock.setup(SCHEMA).process(program, count=2).faults("delay,kill")
+    result = explorer.options("--fixes=always").check()
     assert result.verdict == "violated"
     report = " ".join(result.report.split())
     assert "an advisory lock is released when its session ends" in report
@@ -163,16 +165,17 @@ def guarded(url, *, is_atomic):
 
 
 def test_an_update_is_lost_although_its_program_fails_afterward(rowlock):
-    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=False), count=2).kills(1)
+    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=False), count=2).faults("delay,kill")
     assert rowlock.check().verdict == "review"
 
 
 def test_a_program_that_a_fault_ends_leaks_no_lock(rowlock):
-    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2).kills(1).assert_holds()
+    rowlock.setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2)
+    rowlock.faults("delay,kill").assert_holds()
 
 
 @pytest.mark.usefixtures("real_server")
 @pytest.mark.long
 def test_a_program_that_a_fault_ends_leaks_no_lock_on_a_server(rowlock):
     rowlock.on("postgres").setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2)
-    rowlock.drops(1).assert_holds()
+    rowlock.faults("delay,drop").assert_holds()

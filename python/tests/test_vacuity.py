@@ -63,6 +63,6 @@ def test_a_table_that_is_never_written_needs_other_evidence(rowlock, request, on
 @pytest.mark.long
 def test_the_live_mode_needs_the_same_evidence(rowlock):
     rowlock.setup(SCHEMA).process(poll).enqueue("INSERT INTO job VALUES ({n}, 0)")
-    rowlock.delays(0).episodes(2).never("done once", "SELECT id FROM job WHERE done > 1")
+    rowlock.faults("none").budget(3000).never("done once", "SELECT id FROM job WHERE done > 1")
     assert rowlock.check().verdict == "no-violation"
     assert_needs_evidence(rowlock, "no-violation")

@@ -2,6 +2,7 @@
 
 use std::backtrace::Backtrace;
 use std::ffi::OsStr;
+use std::io::Write;
 use std::panic::Location;
 use std::path::Path;
 use std::time::Duration;
@@ -9,9 +10,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::outcome::{Error, Expectation, Outcome};
+use crate::outcome::{Error, Expectation, Outcome, Verdict};
 use crate::scenario::{Scenario, Table, Value};
 use crate::{Database, Function, command, process};
+
+/// The default budget, in steps, of the assertions that a partial result cannot satisfy. It is ten
+/// times that of the command.
+const ASSERTION_BUDGET: u32 = 200_000;
 
 /// Begins a check on a simulated PostgreSQL.
 pub fn postgres() -> Explorer {
@@ -230,12 +235,8 @@ impl Explorer {
         self.add_services("trust_services", addresses)
     }
 
-    /// Selects the [live mode](crate#workers-that-never-exit), which checks workers that never exit
-    /// on a random sample of runs. Rowlock adds jobs with this SQL script, in which it replaces
-    /// `{n}` by the number of the job, from 1.
-    ///
-    /// In the live mode, the count of a fault such as [`crashes`](Self::crashes) is not a limit. Any
-    /// count above 0 allows that fault.
+    /// Sets the SQL script that adds a job for [workers](crate#workers-that-never-exit). Rowlock
+    /// replaces `{n}` in it by the number of the job, from 1.
     pub fn enqueue(mut self, sql: impl AsRef<str>) -> Explorer {
         self.require_no_enqueue();
         self.scenario.keys.set("enqueue", sql.as_ref());
@@ -255,11 +256,15 @@ impl Explorer {
         self
     }
 
-    /// Selects the [live mode](crate#workers-that-never-exit), which checks workers that never exit
-    /// on a random sample of runs, and sets the number of its episodes. Each episode adds a few
-    /// jobs and has at most one fault. The default is 200.
-    pub fn episodes(mut self, count: u32) -> Explorer {
-        self.scenario.keys.set("episodes", count);
+    /// Requires the contract of a job queue: no job is lost, and only a fault repeats one. The report
+    /// has a row for each kind of fault, and all kinds are injected unless you call
+    /// [`faults`](Self::faults).
+    ///
+    /// `pattern` is the line that a worker [reports](crate::report) for each job that
+    /// [`enqueue`](Self::enqueue) adds, such as `"job {n} handled"`. The two properties are named
+    /// `no job is lost` and `only a fault repeats a job`.
+    pub fn handled(mut self, pattern: &str) -> Explorer {
+        self.scenario.keys.set("handled", pattern);
         self
     }
 
@@ -274,7 +279,7 @@ impl Explorer {
     }
 
     /// Requires that the query returns a row in at least one state of one run. Otherwise the verdict
-    /// is [`Vacuous`](crate::Verdict::Vacuous).
+    /// is [`Vacuous`](Verdict::Vacuous).
     ///
     /// Use this to show that the check reaches the situation that it is meant to cover, such as a job
     /// that is claimed a second time.
@@ -305,7 +310,7 @@ impl Explorer {
     }
 
     /// Accepts clients that never conflict, as in a check of one client under faults. Without this,
-    /// the verdict for such clients is [`Vacuous`](crate::Verdict::Vacuous), since the absence of
+    /// the verdict for such clients is [`Vacuous`](Verdict::Vacuous), since the absence of
     /// conflicts usually means a mistake in the setup.
     pub fn allow_no_contention(mut self) -> Explorer {
         self.scenario.keys.set("allow_no_contention", true);
@@ -322,36 +327,41 @@ impl Explorer {
         self
     }
 
-    /// Lets up to `count` processes crash in each run. The default is 0.
-    pub fn crashes(mut self, count: u32) -> Explorer {
-        self.scenario.bounds.set("crashes", count);
-        self
-    }
-
-    /// Lets the server terminate up to `count` connections in each run. The default is 0.
-    pub fn kills(mut self, count: u32) -> Explorer {
-        self.scenario.bounds.set("kills", count);
-        self
-    }
-
-    /// Lets up to `count` connections be lost in each run while a statement is in flight, so that the
-    /// client cannot know whether it took effect. The default is 0.
-    pub fn drops(mut self, count: u32) -> Explorer {
-        self.scenario.bounds.set("drops", count);
-        self
-    }
-
-    /// Allows `count` delays in each run. A delay is a pause of a process, or a reply that is so slow
-    /// that a timer or another reply comes first.
+    /// Sets the faults to inject, as a list such as `"delay,crash=2"`, or `"none"`. The default is
+    /// `"delay"`, or every kind after [`handled`](Self::handled).
     ///
-    /// By default, Rowlock explores one delay, and more while that is cheap. With 0, time passes only
-    /// while every process is waiting, so no lease expires while its holder is at work.
-    pub fn delays(mut self, count: u32) -> Explorer {
-        self.scenario.bounds.set("delays", count);
+    /// | Kind | Meaning |
+    /// | --- | --- |
+    /// | `delay` | A process pauses or a reply is slow, so that a lease expires or a timeout fires |
+    /// | `crash` | A process ends at once, without cleaning up |
+    /// | `drop` | A connection breaks during a statement, which may or may not have taken effect |
+    /// | `kill` | The server terminates a session, and its process keeps running |
+    ///
+    /// A number is the maximum for one run, and is 1 if it is left out. For `delay` without a number,
+    /// Rowlock also tries more delays if that is cheap.
+    pub fn faults(mut self, list: &str) -> Explorer {
+        self.scenario.bounds.set("faults", list);
         self
     }
 
-    /// Limits the length of a [delay](Self::delays), rounded up to a millisecond. The default is one
+    /// Limits the work of the check. A step is one reply or timer that a client gets, and the start of
+    /// a client counts as several. If the budget does not cover all orders of statements, the best
+    /// possible verdict is [`NoViolation`](Verdict::NoViolation).
+    ///
+    /// The default is 200,000 for [`assert_holds`](Self::assert_holds) and
+    /// [`assert_violated`](Self::assert_violated), and otherwise 20,000.
+    pub fn budget(mut self, steps: u32) -> Explorer {
+        self.scenario.keys.set("budget", steps);
+        self
+    }
+
+    /// Removes the [budget](Self::budget), so that the search of all orders takes as long as it needs.
+    pub fn unlimited_budget(mut self) -> Explorer {
+        self.scenario.keys.set("budget", "unlimited");
+        self
+    }
+
+    /// Limits the length of a [delay](Self::faults), rounded up to a millisecond. The default is one
     /// hour.
     pub fn max_delay(mut self, duration: Duration) -> Explorer {
         let text = format!("{}ms", duration.as_nanos().div_ceil(1_000_000));
@@ -397,6 +407,19 @@ impl Explorer {
         self.check_expecting(None)
     }
 
+    /// Returns the scenario with the budget that suits `expectation`.
+    fn scenario_for(&self, expectation: Option<Expectation<'_>>) -> Scenario {
+        let mut scenario = self.scenario.clone();
+        let accepts_partial_result = matches!(expectation, None | Some(Expectation::NoViolation));
+        if !accepts_partial_result && !scenario.keys.has("budget") {
+            scenario.keys.set("budget", ASSERTION_BUDGET);
+        }
+        if matches!(expectation, Some(Expectation::Holds)) {
+            scenario.keys.set("search_first", true);
+        }
+        scenario
+    }
+
     #[track_caller]
     fn check_expecting(&self, expectation: Option<Expectation<'_>>) -> Result<Outcome, Error> {
         if let Some(mistake) = &self.mistake {
@@ -409,7 +432,8 @@ impl Explorer {
         options.extend(self.server.iter().map(|server| format!("--on={server}")));
         options.extend(self.confirms.then(|| "--confirm".to_owned()));
         let expects_violation = matches!(expectation, Some(Expectation::Violated { .. }));
-        let mut outcome = command::check(&self.scenario.to_string(), &options, expects_violation)?;
+        let scenario = self.scenario_for(expectation).to_string();
+        let mut outcome = command::check(&scenario, &options, expects_violation)?;
         if options.iter().any(|option| option == "--update-baseline") {
             return Err(Error::new(format!(
                 "`--update-baseline` accepts every finding, so this check has no verdict; review \
@@ -427,22 +451,22 @@ impl Explorer {
     ///
     /// # Panics
     ///
-    /// Panics with the report unless the verdict is [`Holds`](crate::Verdict::Holds). An
-    /// inconclusive result fails too. So does a pass of the live mode, which covers only a random
-    /// sample of runs; use [`assert_no_violation`](Self::assert_no_violation) for that.
+    /// Panics with the report unless the verdict is [`Holds`](Verdict::Holds). An
+    /// inconclusive result fails too. So does a search that the [budget](Self::budget) has ended;
+    /// use [`assert_no_violation`](Self::assert_no_violation) to accept that.
     #[track_caller]
     pub fn assert_holds(&self) -> Outcome {
         self.assert(Expectation::Holds)
     }
 
-    /// Like [`assert_holds`](Self::assert_holds), but also accepts the weaker verdict of the
-    /// [live mode](crate#workers-that-never-exit), which is that a random sample of runs had no
-    /// violation.
+    /// Like [`assert_holds`](Self::assert_holds), but also accepts a check that has covered only
+    /// some of the runs, as for [workers that never exit](crate#workers-that-never-exit). It then
+    /// prints what was covered, even if the test harness captures the output of the test.
     ///
     /// # Panics
     ///
-    /// Panics with the report unless the verdict is [`Holds`](crate::Verdict::Holds) or
-    /// [`NoViolation`](crate::Verdict::NoViolation).
+    /// Panics with the report unless the verdict is [`Holds`](Verdict::Holds) or
+    /// [`NoViolation`](Verdict::NoViolation).
     #[track_caller]
     pub fn assert_no_violation(&self) -> Outcome {
         self.assert(Expectation::NoViolation)
@@ -478,6 +502,11 @@ impl Explorer {
             panic!("{complaint}\n\n{outcome}\n{advice}");
         }
         println!("{outcome}");
+        if outcome.verdict == Verdict::NoViolation {
+            let test = test_name().unwrap_or_else(|| "rowlock".to_owned());
+            // The test harness would discard the text of `eprintln!`, because the test passes.
+            let _ = writeln!(std::io::stderr(), "{test}: {}", outcome.claim());
+        }
         outcome
     }
 
@@ -564,4 +593,25 @@ fn named(name: &str) -> Table {
 fn text(word: &OsStr) -> Result<String, String> {
     let text = word.to_str().map(str::to_owned);
     text.ok_or_else(|| format!("{word:?} is not UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assertion_raises_only_the_default_budget() {
+        let text = |check: Explorer, wanted| check.scenario_for(Some(wanted)).to_string();
+        let holds = text(postgres(), Expectation::Holds);
+        assert!(holds.contains("budget = 200000\nsearch_first = true\n"));
+        assert!(text(postgres().budget(7), Expectation::Holds).contains("budget = 7\n"));
+        let partial = text(postgres(), Expectation::NoViolation);
+        assert!(!partial.contains("budget =") && !partial.contains("search_first"));
+    }
+
+    #[test]
+    fn the_contract_of_a_queue_replaces_the_default_checks() {
+        let check = postgres().handled("job {n} handled");
+        assert!(!check.scenario.to_string().contains("no race"));
+    }
 }

@@ -76,10 +76,10 @@
 //! # Time and faults
 //!
 //! The clocks of the clients and of the server are virtual, so a sleep of an hour takes no time. By
-//! default, Rowlock also explores a [delay](Explorer::delays) anywhere in a run, which is how a lease
-//! expires or a timeout fires. [`crashes`](Explorer::crashes), [`kills`](Explorer::kills) and
-//! [`drops`](Explorer::drops) add other faults. The verdict `holds` covers only the runs within these
-//! bounds, which it prints as its scope.
+//! default, Rowlock also explores a delay anywhere in a run, which is how a lease expires or a timeout
+//! fires. [`faults`](Explorer::faults) selects others, such as crashes. The verdict `holds` covers only
+//! the runs within these bounds, which it prints as its scope. Every check ends within a
+//! [`budget`](Explorer::budget) of work.
 //!
 //! # Workers that never exit
 //!
@@ -93,15 +93,16 @@
 //!     .setup("INSERT INTO job (id) VALUES (1), (2)")
 //!     .client("worker", |db| async move { serve(db.url(), db.idle()).await })
 //!     .count(2)
-//!     .crashes(1)
+//!     .faults("delay,crash")
 //!     .never("delivered once", "SELECT job_id FROM delivery GROUP BY 1 HAVING count(*) > 1")
 //!     .assert_holds();
 //! ```
 //!
 //! Such a check does not cover work that needs a later poll, such as a retry or the recovery of a crashed
-//! worker's job. For that, and for a worker without a graceful shutdown, use the *live mode*, which
-//! [`enqueue`](Explorer::enqueue) selects. It keeps the workers running, and gives them many jobs under
-//! random orders and faults. The result is a sample, so it has an assertion of its own:
+//! worker's job. For that, and for a worker without a graceful shutdown, call
+//! [`enqueue`](Explorer::enqueue) and [`handled`](Explorer::handled). Rowlock then also keeps the workers
+//! running, gives them jobs, and injects each kind of fault after each of their writes. That covers only
+//! some of the runs, so it has an assertion of its own:
 //!
 //! ```no_run
 //! # async fn serve(_: &str, _: impl Future<Output = ()>) -> sqlx::Result<()> { Ok(()) }
@@ -110,8 +111,7 @@
 //!     .enqueue("INSERT INTO job (id) VALUES ({n})")
 //!     .client("worker", |db| async move { serve(db.url(), std::future::pending()).await })
 //!     .count(2)
-//!     .crashes(1)
-//!     .at_least_once("no mail is lost", "mail {n} sent")
+//!     .handled("mail {n} sent")
 //!     .assert_no_violation();
 //! ```
 //!

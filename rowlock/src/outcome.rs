@@ -35,8 +35,8 @@ impl std::error::Error for Error {}
 pub enum Verdict {
     /// Every run within the [scope](Outcome::scope) satisfies the properties.
     Holds,
-    /// The live mode, which checks workers that never exit, has found no violation in its random
-    /// sample of runs.
+    /// Nothing was violated, but only some of the runs were checked, because the
+    /// [budget](crate::Explorer::budget) ran out or a worker never exits. The report says which.
     NoViolation,
     /// A run violates the [property](Outcome::property).
     Violated,
@@ -143,6 +143,7 @@ pub struct Outcome {
     /// How many times a client was started. This is 0 on a real server, where it is not counted.
     pub program_runs: u64,
     report: String,
+    claim: String,
     /// Whether a real server has run the search.
     is_from_server: bool,
     /// Whether the simulator has found a counterexample, whose replies it can serve to a debugger.
@@ -158,6 +159,11 @@ impl fmt::Display for Outcome {
 }
 
 impl Outcome {
+    /// Returns the headline of the result, and its table of faults if it has one.
+    pub(crate) fn claim(&self) -> &str {
+        &self.claim
+    }
+
     /// Returns whether there is a counterexample, but no source line is known for either the stale
     /// read or the write that relied on it.
     pub(crate) fn lacks_lines(&self) -> bool {
@@ -233,6 +239,7 @@ impl Outcome {
             // A further session of `worker-1` is `worker-1/2`.
             actor: text(&blame["act"]["session"])
                 .and_then(|session| session.split('/').next().map(str::to_owned)),
+            claim: claim(case).replace(is_terminal_command, "\u{fffd}"),
             report: report.replace(is_terminal_command, "\u{fffd}"),
         })
     }
@@ -259,19 +266,20 @@ fn location(frame: &Value) -> Option<Location> {
     })
 }
 
+fn claim(case: &Value) -> String {
+    let parts = [&case["found"], &case["faults"]["text"]];
+    Vec::from_iter(parts.into_iter().filter_map(text)).join("\n")
+}
+
 /// Describes a case that has no counterexample.
 fn summary(case: &Value) -> String {
-    let found = text(&case["found"]).unwrap_or_default();
+    let found = claim(case);
     let detail = text(&case["detail"]).filter(|detail| !found.contains(detail));
-    let size = if case["live"].is_object() {
-        let names = ["episodes", "jobs", "crashes", "pauses", "drops", "overlaps"];
-        let counts = names.map(|name| format!("{name}: {}", case["live"][name]));
-        Some(counts.join(", "))
-    } else {
-        let states = &case["counts"]["states"];
-        let runs = case["program_runs"].as_u64();
-        runs.map(|runs| format!("states: {states}, program runs: {runs}"))
-    };
+    let states = &case["counts"]["states"];
+    let runs = case["program_runs"]
+        .as_u64()
+        .filter(|_| case["live"].is_null());
+    let size = runs.map(|runs| format!("states: {states}, program runs: {runs}"));
     let scope = text(&case["scope"]).map(|scope| format!("scope: {scope}"));
     Vec::from_iter([Some(found), detail, size, scope].into_iter().flatten()).join("\n")
 }
@@ -316,8 +324,10 @@ impl Expectation<'_> {
         complaint.extend(outcome.property.iter().map(|name| format!(": {name}")));
         complaint += match (self, outcome.verdict) {
             (Expectation::Holds, Verdict::NoViolation) => {
-                "\nA worker that never exits is checked on a random sample of runs, which cannot show \
-                 that a property holds. Use `assert_no_violation`, or stop the worker at `db.idle()`."
+                "\nOnly the runs in the table below were checked. To accept that, call \
+                 `assert_no_violation`. If the budget has ended the search, raise it with \
+                 `.budget(STEPS)` or `.unlimited_budget()`. If a worker never exits, stop it at \
+                 `db.idle()`."
             }
             (_, Verdict::Review) => {
                 "\nA concurrent run ends differently from running the clients one after another. If \

@@ -131,7 +131,7 @@ impl Display for Scenario {
         if !self.bounds.0.is_empty() {
             keys.set("bounds", Value::Table(self.bounds.clone()));
         }
-        if self.properties.iter().all(|(kind, _)| *kind == "sometimes") {
+        if !keys.has("handled") && self.properties.iter().all(|(kind, _)| *kind == "sometimes") {
             let defaults = ["no race", "no leak"].map(Value::from);
             keys.set("guarantees", Value::List(defaults.into()));
         }

@@ -114,6 +114,12 @@ pub(crate) struct Args {
     /// --handled, all kinds]
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
+    /// Name the options of the Node.js helper in advice
+    #[arg(long, hide = true)]
+    node_test: bool,
+    /// Spend the budget on the search of all orders first, for `assertHolds` of the Node.js helper
+    #[arg(long, hide = true)]
+    search_first: bool,
     /// Longest time for which a delay may pause an instance. The time is simulated, so the check
     /// does not wait for it
     #[arg(long, value_name = "DURATION", default_value = "1h")]
@@ -165,7 +171,11 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     reject_simulator_options(&args, &program.bounds)?;
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
-    config.options.origin = Origin::CommandLine;
+    config.options.origin = if args.node_test {
+        Origin::NodeTest
+    } else {
+        Origin::CommandLine
+    };
     let arguments = std::env::args_os().skip(1);
     config.options.arguments = Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
     let options = &config.options;
@@ -178,10 +188,11 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         let defaults = input::default_versions()?;
         let scenario =
             input::on_versions(&options.filter.databases, defaults, |v| program.build(v));
-        let files =
-            [Ok(scenario.map_err(|error| {
-                Failure::Files(input::diagnostics(&error))
-            })?)];
+        let mut scenario = scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+        for case in &mut scenario.cases {
+            case.live.searches_first = args.search_first;
+        }
+        let files = [Ok(scenario)];
         check::report(Suite::select(&files, options), &config, output)
     })
 }

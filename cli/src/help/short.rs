@@ -50,6 +50,10 @@ const RUN: &[Entry] = &[
         "SQL that adds a job, for workers that never exit",
     ),
     (
+        "handled",
+        "Event that a worker reports for each handled job",
+    ),
+    (
         "count",
         "Number of concurrent instances, or of copies of a request",
     ),
@@ -63,7 +67,8 @@ const RUN: &[Entry] = &[
         "update_baseline",
         "Accept all findings, so that only new ones fail",
     ),
-    ("crashes", "Number of instances that may crash"),
+    ("faults", "Faults to inject, such as delay,crash, or none"),
+    ("budget", "Amount of work for the check, in steps"),
 ];
 
 const CHECK: &[Entry] = &[

@@ -14,15 +14,18 @@ fn faults_apply_to_closures() {
         "SELECT sum(runs) FROM job HAVING sum(runs) = 1",
     );
     worker.assert_holds();
-    worker.clone().crashes(1).assert_violated("both or neither");
+    worker
+        .clone()
+        .faults("delay,crash")
+        .assert_violated("both or neither");
     worker
         .clone()
         .may_fail()
-        .kills(1)
+        .faults("delay,kill")
         .assert_violated("both or neither");
     worker
         .may_fail()
-        .drops(1)
+        .faults("delay,drop")
         .assert_violated("both or neither");
 }
 
@@ -36,7 +39,7 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
                 Err(_) => add().await,
             }
         })
-        .drops(1)
+        .faults("delay,drop")
         .never(RUNS_ONCE, RUNS_TWICE)
         .assert_violated(RUNS_ONCE);
 }

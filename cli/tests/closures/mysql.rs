@@ -118,7 +118,7 @@ fn a_worker_that_starts_late_takes_over_an_expired_lease() {
         .setup("INSERT INTO job (id) VALUES (1)")
         .client("worker", work)
         .count(2)
-        .delays(1)
+        .faults("delay=1")
         .at_most_once("handled once", "handled")
         .assert_violated("handled once");
 }

@@ -23,7 +23,7 @@ fn a_closure_runs_once_per_history() {
             Ok(())
         })
         .count(3)
-        .delays(0)
+        .faults("none")
         .never(RUNS_ONCE, RUNS_TWICE)
         .at_end("all jobs run", "SELECT id FROM job WHERE runs = 0")
         .assert_holds();
@@ -166,7 +166,7 @@ fn a_missing_report_is_named_and_routine_steps_are_left_out() {
             Ok::<(), sqlx::Error>(())
         })
         .count(2)
-        .crashes(1)
+        .faults("delay,crash")
         .at_least_once("not lost", "job 1 handled")
         .options(["--fixes=auto"])
         .assert_violated("not lost");
@@ -196,7 +196,7 @@ fn closing_idle_connections_does_not_multiply_the_states() {
             claim.execute(&mut connections[0]).await
         })
         .count(2)
-        .delays(0)
+        .faults("none")
         .never(RUNS_ONCE, RUNS_TWICE)
         .options(["--max-states=20000"])
         .assert_holds();

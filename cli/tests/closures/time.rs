@@ -99,7 +99,7 @@ fn a_closure_enqueues_the_jobs_of_the_live_mode() {
     let outcome = one_mail()
         .setup("DELETE FROM outbox")
         .enqueue_with(|db, n| send(db, format!("INSERT INTO outbox VALUES ({n}, false)")))
-        .episodes(20)
+        .budget(5000)
         .client("mailer", serve)
         .count(2)
         .at_least_once("none lost", "mail {n} sent")
@@ -176,7 +176,7 @@ fn processes_get_distinct_uuids() {
     // With equal tokens, a process whose lease was taken over would still run the job.
     let workers = jobs().client("worker", |db| lease(db, "runs = 0")).count(2);
     workers
-        .delays(0)
+        .faults("none")
         .never(RUNS_ONCE, RUNS_TWICE)
         .assert_holds();
 }
@@ -191,15 +191,15 @@ fn a_lease_expires_only_in_a_delay_that_is_long_enough() {
         WHERE until NOT BETWEEN now() + interval '29.9 s' AND now() + interval '30 s'";
     leases
         .clone()
-        .delays(0)
+        .faults("none")
         .never("a lease lasts 30 seconds", wrong_length)
         .assert_holds();
     leases
         .clone()
-        .delays(1)
+        .faults("delay=1")
         .max_delay(Duration::from_secs(10))
         .assert_holds();
-    leases.delays(1).assert_violated(RUNS_ONCE);
+    leases.faults("delay=1").assert_violated(RUNS_ONCE);
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn a_worker_that_catches_up_on_missed_ticks_is_idle() {
             send_each_second(db, Duration::from_secs(3600))
         })
         .count(2)
-        .delays(0)
+        .faults("none")
         .assert_holds();
 }
 

@@ -106,6 +106,6 @@ fn fallback_omits_delays() -> Result<(), Failed> {
         .options(["--real-server=always"]);
     let outcome = workers.check()?;
     assert_eq!(outcome.verdict, Verdict::Incomplete, "{outcome}");
-    workers.delays(0).assert_holds();
+    workers.faults("none").assert_holds();
     Ok(())
 }

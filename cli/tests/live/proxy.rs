@@ -109,10 +109,10 @@ fn confirms_faults(client: &Client) -> TestResult {
     ];
     let first = ["-c", "UPDATE job SET runs = 1 WHERE id = 1"];
     let program = [first, ["-c", "UPDATE job SET runs = 1 WHERE id = 2"]].concat();
-    for fault in ["--crashes", "--drops"] {
-        let lines = client.run(&[&torn, &[fault, "1", "--confirm"]], &program, 1)?;
+    for fault in ["delay,crash", "delay,drop"] {
+        let lines = client.run(&[&torn, &["--faults", fault, "--confirm"]], &program, 1)?;
         assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
-        let lines = client.run(&[&torn, &[fault, "1"], &REAL], &program, 1)?;
+        let lines = client.run(&[&torn, &["--faults", fault], &REAL], &program, 1)?;
         assert_eq!(lines[0]["verdict"], "violated", "{lines:?}");
     }
     Ok(())

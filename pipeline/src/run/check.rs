@@ -272,7 +272,7 @@ impl<'a> Checker<'a> {
                     add_failure(report, failure);
                 }
                 if let Some(violation) = exploration.verdict.violation_mut()
-                    && self.config.origin != Origin::CommandLine
+                    && !matches!(self.config.origin, Origin::CommandLine | Origin::NodeTest)
                 {
                     locations::add_step_lines(selected, violation);
                     report.line = locations::property_line(selected, violation);

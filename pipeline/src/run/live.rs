@@ -100,8 +100,8 @@ pub(super) fn repeating_command(
     selection.push(format!("--budget={}", scope.series_steps));
     let named = &selected.named;
     let arguments = match config.origin {
-        Origin::CommandLine => with_selection(&config.arguments, &selection),
-        Origin::Files | Origin::RustTest => {
+        Origin::CommandLine | Origin::NodeTest => with_selection(&config.arguments, &selection),
+        Origin::Files | Origin::RustTest | Origin::PythonTest => {
             let mut arguments = vec!["check".to_owned(), "--allow-programs".to_owned()];
             arguments.extend(selection);
             if selected.scenario.cases.len() > 1 {

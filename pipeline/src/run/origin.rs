@@ -1,4 +1,4 @@
-//! Hints that depend on whether a scenario comes from a file, the flags of `rowlock run` or a Rust test.
+//! Hints that depend on whether a scenario comes from a file, the flags of `rowlock run` or a test.
 
 use rowlock_scenarios::scenario::{Property, Test, When};
 
@@ -17,6 +17,10 @@ pub enum Origin {
     CommandLine,
     /// The methods of the crate `rowlock`.
     RustTest,
+    /// The methods of the pytest fixture, which writes a scenario file.
+    PythonTest,
+    /// The options of the Node.js helper, which calls `rowlock run`.
+    NodeTest,
 }
 
 /// Returns the words with which a hint refers to `setting` for a user of `rowlock run`, who passes
@@ -64,13 +68,47 @@ fn method_phrase(setting: Setting) -> &'static str {
     }
 }
 
+/// Returns the words with which a hint refers to `setting` for a user of the pytest fixture. Most of
+/// its methods are called like those of the crate.
+fn python_phrase(setting: Setting) -> &'static str {
+    match setting {
+        Setting::MaxDelay => "`.max_delay(SECONDS)`",
+        Setting::MayFail => "pass `may_fail=True`",
+        Setting::AllowService => "pass `allow_services=[ADDRESS]`",
+        Setting::TrustService => "pass `trust_services=[ADDRESS]`",
+        _ => method_phrase(setting),
+    }
+}
+
+/// Returns the words with which a hint refers to `setting` for a user of the Node.js helper.
+fn node_phrase(setting: Setting) -> &'static str {
+    match setting {
+        Setting::Faults => "set `faults: \"{value}\"`",
+        Setting::Budget => "set `budget: {value}`",
+        Setting::MaxDelay => "`maxDelay`",
+        Setting::NoContention => "make sure that `setup` creates the rows that they compete for",
+        Setting::MayFail => "set `mayFail: true`",
+        Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
+            setting.file_phrase()
+        }
+        Setting::AllowService => "add its address to `allowServices`",
+        Setting::TrustService => "add its address to `trustServices`",
+        Setting::Enqueue => "set `enqueue: \"INSERT INTO job (id) VALUES ({n})\"`",
+        Setting::WorkerProperty => {
+            "set `never: \"SELECT id FROM job WHERE runs > 1\"` or `atMostOnce: \"job * handled\"`"
+        }
+    }
+}
+
 /// Renders `notes` as sentences. Depending on `origin`, a note refers to a setting as a key of the
-/// scenario file, as a command-line option or as a Rust method.
+/// scenario file, as a command-line option or in the language of a test.
 pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     let phrase = match origin {
         Origin::Files => Setting::file_phrase,
         Origin::CommandLine => flag_phrase,
         Origin::RustTest => method_phrase,
+        Origin::PythonTest => python_phrase,
+        Origin::NodeTest => node_phrase,
     };
     notes.iter().map(|note| note.render(phrase)).collect()
 }
@@ -95,7 +133,11 @@ pub(super) fn note_on_lost_jobs(
             "`--at-end` with a query for unfinished jobs, such as \
              `--at-end 'SELECT id FROM job WHERE NOT done'`"
         }
-        Origin::RustTest => {
+        Origin::NodeTest => {
+            "`atEnd` with a query for unfinished jobs, such as \
+             `atEnd: \"SELECT id FROM job WHERE NOT done\"`"
+        }
+        Origin::RustTest | Origin::PythonTest => {
             "`at_end` with a query for unfinished jobs, such as \
              `.at_end(NAME, \"SELECT id FROM job WHERE NOT done\")`"
         }
@@ -123,6 +165,8 @@ pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) 
             Origin::Files => "`setup`, `setup_file` or `setup_command`",
             Origin::CommandLine => "`--setup FILE` or `--setup-command COMMAND` before the program",
             Origin::RustTest => "`.setup(SQL)`, `.setup_file(PATH)` or `.setup_with(CLOSURE)`",
+            Origin::PythonTest => "`.setup(SQL)` or `.setup_command(COMMAND)`",
+            Origin::NodeTest => "`setup` or `setupCommand`",
         };
         let help = format!("if the program expects tables, create them with {means}");
         error.help.get_or_insert(help);
@@ -139,7 +183,8 @@ pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
              `isolation = [\"read committed\", \"repeatable read\"]`"
         }
         Origin::Files => "run `rowlock list` to see the available cases",
-        Origin::CommandLine => "a program has no variants",
+        Origin::CommandLine | Origin::NodeTest => "a program has no variants",
+        Origin::PythonTest => "use `.on(SERVER)` and `.isolation(LEVEL)` instead of these options",
         Origin::RustTest => {
             "`.on(SERVER)` must name the same database as the function that starts the check, \
              such as `rowlock::postgres()`"
@@ -211,6 +256,18 @@ mod tests {
         ] {
             let text = note(NEVER, &live_pass(), origin).unwrap();
             assert!(text.contains(means), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_hint_names_a_setting_in_the_language_of_the_user() {
+        let hint = [Note::hint("").setting_to(Setting::Budget, "9", "")];
+        for (origin, text) in [
+            (Origin::CommandLine, "pass `--budget 9`"),
+            (Origin::PythonTest, "call `.budget(9)`"),
+            (Origin::NodeTest, "set `budget: 9`"),
+        ] {
+            assert_eq!(render(&hint, origin), [text]);
         }
     }
 

@@ -9,6 +9,7 @@ import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
+from typing import Literal
 
 from rowlock import _child, _django, _files, _network, _sqlalchemy, _toml
 from rowlock._binary import find_binary
@@ -24,10 +25,12 @@ _REVIEW_ADVICE = (
     "A concurrent run ends differently from running one after another. If that is harmless, use "
     "assert_review(), or accept it with `pytest --rowlock-update-baseline`."
 )
-_LIVE_ADVICE = (
-    "A worker that never exits is checked with random schedules, which cannot show that a property "
-    "holds. Use assert_no_violation()."
+_PARTIAL_ADVICE = (
+    "Only the runs in the table below were checked. To accept that, call assert_no_violation(). If "
+    'the budget has ended the search, raise it with .budget(STEPS) or .budget("unlimited").'
 )
+# The assertions that a partial result cannot satisfy get ten times the budget of the command.
+_ASSERTION_BUDGET = 200_000
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed, inconclusive, and for review. Other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3, 6)
@@ -61,6 +64,8 @@ class Explorer:
         self._arguments: list[str] = []
         self._confirms = False
         self._hooks: list[Callable[[], object]] = []
+        # pytest hides the output of a test that passes, so the fixture shows such a pass itself.
+        self._announce_partial_pass: Callable[[str], object] = lambda claim: None
 
     def setup(self, sql: str | os.PathLike[str]) -> Explorer:
         """Appends SQL, or the file at a `Path`, to the script that creates the initial state."""
@@ -144,8 +149,8 @@ class Explorer:
     def enqueue(self, sql: str) -> Explorer:
         """Sets the SQL that adds a job to a queue. ``{n}`` in it is replaced by the job's number.
 
-        This selects the *live mode*, for workers that never exit. Rowlock then keeps the workers
-        running, gives them jobs, and tries random orders and faults instead of all orders.
+        Rowlock searches the orders of statements with one job. It then keeps the workers running,
+        and gives them more jobs under random orders and faults.
         """
         self._keys["enqueue"] = sql
         return self
@@ -160,13 +165,15 @@ class Explorer:
         self._keys["enqueue_command"] = _in_current_directory(command)
         return self
 
-    def episodes(self, count: int) -> Explorer:
-        """Sets how many random trials are run on workers that never exit. The default is 200.
+    def handled(self, pattern: str) -> Explorer:
+        """Requires the contract of a job queue: no job is lost, and only a fault repeats one.
 
-        Each trial, or *episode*, consists of a few jobs and at most one fault. Like `enqueue`, this
-        selects the live mode, which tries random orders instead of all.
+        `pattern` is the line that a worker passes to `rowlock.report` for each job that `enqueue`
+        adds, such as ``"job {n} handled"``. The report has a row for each kind of fault, and all
+        kinds are injected unless you call `faults`. The two properties are named
+        ``no job is lost`` and ``only a fault repeats a job``.
         """
-        self._keys["episodes"] = count
+        self._keys["handled"] = pattern
         return self
 
     def seed(self, seed: int) -> Explorer:
@@ -263,32 +270,25 @@ class Explorer:
         self._keys["pooler"] = connections
         return self
 
-    def crashes(self, count: int) -> Explorer:
-        """Lets up to `count` processes crash in each run."""
-        self._bounds["crashes"] = count
-        return self
+    def faults(self, kinds: str) -> Explorer:
+        """Sets the faults to inject, as a list such as ``"delay,crash=2"``, or ``"none"``.
 
-    def kills(self, count: int) -> Explorer:
-        """Lets the server terminate up to `count` sessions in each run.
-
-        The process keeps running, and gets an error when it next uses that connection.
+        A ``delay`` pauses a process or slows a reply, so that leases expire and timeouts fire. A
+        ``crash`` ends a process at once. A ``drop`` breaks a connection during a statement. A
+        ``kill`` terminates a session on the server. A number is the maximum for one run, and is 1
+        if it is left out. The default is ``"delay"``, or every kind after `handled`.
         """
-        self._bounds["kills"] = count
+        self._bounds["faults"] = kinds
         return self
 
-    def drops(self, count: int) -> Explorer:
-        """Lets up to `count` connections be dropped in each run, with a statement in flight."""
-        self._bounds["drops"] = count
-        return self
+    def budget(self, steps: int | Literal["unlimited"]) -> Explorer:
+        """Limits the work of the check. A step is one reply or timer that a process gets.
 
-    def delays(self, count: int) -> Explorer:
-        """Allows up to `count` delays in each run.
-
-        A delay is a pause of a process, as in a long garbage collection, or a reply that is late,
-        so that a timeout fires or the reply to a later statement arrives first. By default one
-        delay is explored, and more as long as the search stays small.
+        If the budget does not cover all orders of statements, the best possible verdict is
+        ``no-violation``. The default is 20,000 for `check` and `assert_no_violation`, and 200,000
+        for the other assertions.
         """
-        self._bounds["delays"] = count
+        self._keys["budget"] = steps
         return self
 
     def max_delay(self, seconds: float) -> Explorer:
@@ -367,6 +367,11 @@ class Explorer:
             RowlockError: If the scenario is invalid, or a program or server cannot be started.
         """
         __tracebackhide__ = True
+        return self._check()
+
+    def _check(self, **defaults: object) -> Result:
+        """Runs the check. `defaults` are keys of the scenario, which the user's own override."""
+        __tracebackhide__ = True
         if not self._processes:
             raise RowlockError("there is nothing to check; add a process")
         binary = find_binary()
@@ -380,9 +385,9 @@ class Explorer:
             socket = Path(temporary, "fork")
             file = Path(temporary, file_stem(self._title) + ".toml")
             report = Path(temporary, "report.html")
-            file.write_text(self._scenario(socket), encoding="utf-8")
+            file.write_text(self._scenario(socket, **defaults), encoding="utf-8")
             command = [str(binary), "check", file.name, *self._arguments]
-            command += ["--allow-programs", "--draw", f"--html={report}"]
+            command += ["--allow-programs", "--python-test", "--draw", f"--html={report}"]
             command += [f"--project={self._project}"]
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server:
@@ -405,7 +410,7 @@ class Explorer:
                 exhaustive search.
         """
         __tracebackhide__ = True
-        result = self.check()
+        result = self._check(budget=_ASSERTION_BUDGET, search_first=True)
         if not result or result.verdict == "no-violation":
             raise _unexpected("holds", result)
         print(result)
@@ -414,7 +419,8 @@ class Explorer:
     def assert_no_violation(self) -> Result:
         """Like `assert_holds`, but also accepts the verdict ``no-violation``.
 
-        Workers that never exit get that weaker verdict, since only random orders are tried on them.
+        That verdict means that only some of the runs were checked, because the `budget` ran out or
+        a worker never exits. The fixture lists such passes at the end of pytest's output.
 
         Raises:
             AssertionError: With the report, unless the result `passes <Result.passes>`.
@@ -423,6 +429,8 @@ class Explorer:
         result = self.check()
         if not result:
             raise _unexpected("no violation", result)
+        if result.verdict == "no-violation":
+            self._announce_partial_pass(result.claim)
         print(result)
         return result
 
@@ -435,7 +443,7 @@ class Explorer:
                 `confirm`, the real server must show the violation too.
         """
         __tracebackhide__ = True
-        result = self.check()
+        result = self._check(budget=_ASSERTION_BUDGET)
         if result.verdict != "violated" or name not in (None, result.property):
             expected = "a violation" if name is None else f"violated: {name}"
             raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
@@ -456,7 +464,7 @@ class Explorer:
                 result.
         """
         __tracebackhide__ = True
-        result = self.check()
+        result = self._check(budget=_ASSERTION_BUDGET)
         if result.verdict != "review" or kind not in (None, result.kind):
             expected = "review" if kind is None else f"review: {kind}"
             raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
@@ -494,10 +502,12 @@ class Explorer:
         others = ("mysql", "mariadb", "sqlite")
         return next((name for name in others if target.startswith(name)), "postgres")
 
-    def _scenario(self, socket: Path) -> str:
+    def _scenario(self, socket: Path, **defaults: object) -> str:
         databases = [self._database()]
         keys: dict[str, object] = {"title": self._title, "databases": databases, **self._keys}
-        has_invariant = any(kind != "sometimes" for kind, _ in self._properties)
+        keys = defaults | keys
+        kinds = [kind for kind, _ in self._properties]
+        has_invariant = "handled" in keys or any(kind != "sometimes" for kind in kinds)
         keys["guarantees"] = self._guarantees or ([] if has_invariant else _DEFAULT_GUARANTEES)
         if self._ignored:
             keys["ignore"] = self._ignored
@@ -535,7 +545,7 @@ def _keep(report: Path, destination: Path | None, title: str) -> Path | None:
         _files.replace(destination, report.read_bytes())
     except OSError as error:
         # The verdict matters more than the report.
-        warnings.warn(f"could not save the HTML report: {error}", stacklevel=3)
+        warnings.warn(f"could not save the HTML report: {error}", stacklevel=4)
         return None
     return destination
 
@@ -548,7 +558,7 @@ def _in_current_directory(command: Command) -> list[str]:
 
 def _unexpected(expected: str, result: Result) -> AssertionError:
     """Returns the failure of an assertion that expects a pass."""
-    advice = {"review": f"\n{_REVIEW_ADVICE}", "no-violation": f"\n{_LIVE_ADVICE}"}
+    advice = {"review": f"\n{_REVIEW_ADVICE}", "no-violation": f"\n{_PARTIAL_ADVICE}"}
     problem = f"expected {expected}, found {_summary(result)}{advice.get(result.verdict, '')}"
     return AssertionError(f"{problem}\n\n{result}")
 

@@ -11,7 +11,6 @@ Verdict = Literal[
     "holds", "no-violation", "violated", "review", "vacuous", "incomplete", "unsupported"
 ]
 
-_EXERCISED = ("jobs", "events", "crashes", "pauses", "drops", "overlaps")
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -27,8 +26,8 @@ class Result:
     """The outcome of the check.
 
     ``review`` means that some run ends differently from running the processes one after another,
-    which may be harmless. ``no-violation`` means that a random sample of orders had no violation,
-    which is the best result for workers that never exit. ``vacuous`` means that the check has
+    which may be harmless. ``no-violation`` means that only some of the runs were checked, because
+    the budget ran out or a worker never exits. ``vacuous`` means that the check has
     proved nothing, for example because the processes never conflicted.
     """
     passes: bool = field(repr=False)
@@ -71,6 +70,8 @@ class Result:
     """
     notes: tuple[str, ...] = field(repr=False)
     """Remarks about what the check did not cover."""
+    claim: str = field(repr=False)
+    """The headline of the result, and its table by kind of fault if it has one."""
     report: str = field(repr=False)
     """The verdict with its scope and notes, or the counterexample with the programs' output."""
     html_report: Path | None = field(default=None, repr=False)
@@ -130,18 +131,21 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
         live=case.get("live"),
         notes=tuple(case.get("notes", ())),
+        claim=_CONTROL_CHARACTER.sub("\ufffd", _claim(case)),
         report=_CONTROL_CHARACTER.sub("\ufffd", "\n\n".join(filter(None, parts))),
         html_report=html_report,
     )
 
 
+def _claim(case: Mapping[str, Any]) -> str:
+    return "\n".join(filter(None, [case["found"], case.get("faults", {}).get("text")]))
+
+
 def _describe(case: Mapping[str, Any]) -> list[str]:
-    lines = [case["found"]]
+    lines = [_claim(case)]
     if case.get("detail", "") not in case["found"]:
         lines.append(case["detail"])
-    if live := case.get("live"):
-        lines.append(", ".join(f"{name}: {live[name]}" for name in _EXERCISED))
-    elif "counts" in case and "program_runs" in case:
+    if "live" not in case and "counts" in case and "program_runs" in case:
         lines.append(f"states: {case['counts']['states']}, program runs: {case['program_runs']}")
     if "scope" in case:
         lines.append(f"scope: {case['scope']}")

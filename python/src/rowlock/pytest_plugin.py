@@ -16,7 +16,12 @@ import pytest
 from rowlock import _fork, _options  # noqa: F401
 
 if TYPE_CHECKING:
+    from _pytest.terminal import TerminalReporter
+
     from rowlock import Explorer
+
+# The name of a property of a test's report. Unlike a variable, it also arrives from xdist workers.
+_PARTIAL_PASS = "rowlock_no_violation"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -45,6 +50,18 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     plugin.register(config)
 
 
+def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
+    claims = [
+        f"{report.nodeid}: {claim}"
+        for report in terminalreporter.stats.get("passed", ())
+        for name, claim in getattr(report, "user_properties", ())
+        if name == _PARTIAL_PASS
+    ]
+    if claims:
+        terminalreporter.section("Rowlock checked only some of the runs")
+        terminalreporter.line("\n\n".join(claims))
+
+
 @pytest.fixture
 def rowlock(request: pytest.FixtureRequest) -> Explorer:
     """An empty `rowlock.Explorer`, which checks every interleaving of the given processes."""
@@ -52,6 +69,8 @@ def rowlock(request: pytest.FixtureRequest) -> Explorer:
 
     config = request.config
     explorer = Explorer(request.node.name, config.rootpath)
+    properties = request.node.user_properties
+    explorer._announce_partial_pass = lambda claim: properties.append((_PARTIAL_PASS, claim))
     for path in config.getoption("rowlock_baseline") or ():
         explorer.baseline(config.invocation_params.dir / path)
     for level in config.getoption("rowlock_fail_on") or ():

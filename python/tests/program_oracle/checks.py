@@ -49,7 +49,7 @@ def all_outcomes(pair: Pair, url: str | None, required: list[str], possible: lis
     """
     explorer = _explorer(pair, url)
     if url is None and pair.database != "sqlite":
-        explorer.options("--granularity=statement").delays(1)
+        explorer.options("--granularity=statement").faults(_faults(pair, "delay=1"))
     explorer.at_end(UNEXPECTED, _query(pair, "NOT IN", possible))
     for outcome in required:
         explorer.sometimes(outcome, _query(pair, "IN", [outcome]))
@@ -72,10 +72,14 @@ def _query(pair: Pair, operator: str, outcomes: list[str]) -> str:
     return f"SELECT s FROM ({_OUTCOME[pair.database]}) q WHERE s {operator} ({literals})"
 
 
+def _faults(pair: Pair, delay: str) -> str:
+    return f"{delay},{FAULTS[pair.family]}" if pair.family in FAULTS else delay
+
+
 def _explorer(pair: Pair, url: str | None) -> rowlock.Explorer:
     explorer = rowlock.Explorer(f"pair {pair.seed}")
     explorer.setup(";\n".join([*schema(pair.database), *INITIAL_ROWS]))
-    explorer.allow_no_contention().max_time(_SECONDS_MAX)
+    explorer.allow_no_contention().budget("unlimited").max_time(_SECONDS_MAX)
     # A real server must not stand in for a simulator that lacks a statement.
     explorer.options("--threads=1", "--fixes=never", "--real-server=never")
     style = "asyncio" if pair.has_event_loop else "blocking"
@@ -91,7 +95,7 @@ def _explorer(pair: Pair, url: str | None) -> rowlock.Explorer:
     else:
         explorer.on(url or f"sim:{pair.database}")
     if pair.family in FAULTS:
-        getattr(explorer, pair.family)(1)
+        explorer.faults(_faults(pair, "delay"))
     if pair.family == "pooler":
         explorer.pooler(2)
     return explorer

@@ -40,7 +40,8 @@ FAMILIES = [
 "An independent oracle for programs" in docs/internals/soundness.md describes the families.
 """
 
-FAULTS = ("crashes", "kills", "drops")
+FAULTS = {"crashes": "crash", "kills": "kill", "drops": "drop"}
+"""The families that have a fault, each with the name of that fault in ``--faults``."""
 
 INITIAL_ROWS = (
     "INSERT INTO t VALUES (1, 0, NULL, '1999-01-01', 0), (2, 1, NULL, '1999-01-01', 0)",

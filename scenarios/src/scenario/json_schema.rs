@@ -103,11 +103,16 @@ struct CaseKeys {
     /// argument contains `{n}`, the program instead runs once for each job, with the number in that
     /// place.
     enqueue_command: Option<Vec<String>>,
-    /// The length of a check of workers that never exit, in episodes. An episode adds a few jobs,
-    /// causes at most one fault, such as a long pause of a worker, and lets the workers handle
-    /// the jobs. Only an `at_end` property checks that they finish them. The default is 200.
-    #[schemars(range(min = 1, max = 100_000_000))]
-    episodes: Option<u32>,
+    /// The event that a worker reports when it has handled a job, such as `"job {n} handled"`.
+    /// Rowlock then checks that no job is lost and that only a fault repeats one, by default under
+    /// every kind of fault.
+    handled: Option<String>,
+    /// The amount of work that a check of programs may do, in steps, or `"unlimited"`. A step is
+    /// one reply or timer that a program gets. The default is 20,000. `--budget` overrides it.
+    budget: Option<Budget>,
+    /// Whether the search of all orders gets the budget before any random runs do. Set it if only
+    /// the verdict `holds` is acceptable. The default is `false`.
+    search_first: Option<bool>,
     /// The seed for the random decisions in a check of workers that never exit. `--seed` overrides
     /// it.
     #[schemars(range(max = i64::MAX))]
@@ -199,6 +204,10 @@ struct Bounds {
     /// before the reply to an earlier statement of the same program. The default is 1, and more if
     /// the search stays short.
     delays: Option<Bound>,
+    /// The faults to inject, such as `"delay,crash=2"`, or `"none"`. The kinds are `delay`,
+    /// `crash`, `drop` and `kill`. It cannot be combined with `delays`, `crashes`, `drops` or
+    /// `kills`.
+    faults: Option<String>,
     /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a
     /// process with steps, a server timeout that it sets, such as `lock_timeout`, expires without
     /// `clock` only if it is at most this long. The default is one hour.
@@ -546,6 +555,10 @@ struct True(bool);
 #[derive(JsonSchema)]
 #[schemars(extend("maximum" = 1000))]
 struct Bound(u32);
+
+#[derive(JsonSchema)]
+#[schemars(extend("type" = ["integer", "string"], "minimum" = 1, "pattern" = "^unlimited$"))]
+struct Budget(u64);
 
 #[derive(JsonSchema)]
 #[schemars(extend("maximum" = u32::MAX - 1))]

@@ -23,13 +23,14 @@ const SYNONYMS: [(&str, &str); 13] = [
 ];
 
 /// The keys of `bounds`, which are easily written one level too high.
-const BOUNDS: [&str; 11] = [
+const BOUNDS: [&str; 12] = [
     "cancels",
     "clock",
     "crash_only",
     "crashes",
     "delays",
     "drops",
+    "faults",
     "kills",
     "max_delay",
     "preemptions",

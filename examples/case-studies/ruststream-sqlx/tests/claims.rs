@@ -70,14 +70,14 @@ fn two_workers(server: Server, kind: Service, jobs: u32) -> Explorer {
 /// The queue need not be drained: the other worker may have stopped before the crash released a row.
 fn row_lock(server: Server) -> Outcome {
     two_workers(server, Service::RowLock, 2)
-        .crashes(1)
+        .faults("delay,crash")
         .assert_holds()
 }
 
 /// A crash after the delivery has committed releases the row, so the other worker delivers it again.
 fn row_lock_control(server: Server) -> Outcome {
     two_workers(server, Service::RowLockWithoutTransaction, 1)
-        .crashes(1)
+        .faults("delay,crash")
         .confirm()
         .assert_violated(DELIVERED_ONCE)
 }
@@ -144,7 +144,7 @@ fn advisory_lock_on_sqlite() {
 #[test]
 fn lease_on_sqlite() {
     let outcome = two_workers(Server::Sqlite, Service::Lease, 1)
-        .delays(0)
+        .faults("none")
         .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
         .at_end("the queue is drained", "SELECT id FROM job")
         .assert_holds();
@@ -155,7 +155,7 @@ fn lease_on_sqlite() {
 #[test]
 fn expired_lease_on_sqlite() {
     let outcome = two_workers(Server::Sqlite, Service::Lease, 1)
-        .delays(1)
+        .faults("delay=1")
         .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
         .assert_violated(HANDLED_AT_MOST_ONCE);
     print_cost(&outcome);

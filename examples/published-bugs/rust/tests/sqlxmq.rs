@@ -60,7 +60,7 @@ async fn two_runners_and_one_job(keeps: fn(i64) -> bool) -> rowlock::Explorer {
         .client("runner", run_until_idle)
         .count(2)
         // By design, sqlxmq delivers a job again if its runner pauses for a second.
-        .delays(0)
+        .faults("none")
         .at_most_once("handled at most once", "mail handled")
         .at_least_once("handled at least once", "mail handled")
 }

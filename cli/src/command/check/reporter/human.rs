@@ -84,7 +84,7 @@ impl<'a> Human<'a> {
         if earlier.is_empty() && self.printed.is_none() {
             let heading = match self.config.options.origin {
                 Origin::Files => format!("{}: {}", file.path, file.title),
-                Origin::CommandLine | Origin::RustTest => file.title.to_owned(),
+                _ => file.title.to_owned(),
             };
             self.start_paragraph()?;
             self.write(&(detail::heading(&heading, &self.output.render_options) + "\n"))?;
