@@ -6,10 +6,13 @@ use rowlock_model::fault::{
 use rowlock_model::live::rough_duration_text;
 use serde::Serialize;
 
+use crate::brief;
 use crate::layout::{padding, pluralize, width};
+use crate::style::paint;
+use crate::terminal::RenderOptions;
 
 /// Returns the name of the row's kind of fault, or `none`.
-pub(crate) fn name(row: &FaultRow) -> &'static str {
+fn name(row: &FaultRow) -> &'static str {
     row.fault.map_or("none", FaultKind::name)
 }
 
@@ -66,7 +69,7 @@ fn coverage(row: &FaultRow) -> String {
 }
 
 /// Returns the three cells of the heading and of each row, or nothing if the table has no rows.
-pub(crate) fn cells(table: &FaultTable) -> Vec<[String; 3]> {
+fn cells(table: &FaultTable) -> Vec<[String; 3]> {
     let subject = if table.has_contract {
         "a job is handled"
     } else {
@@ -106,6 +109,28 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
     cells.iter().map(line).collect()
 }
 
+/// Renders the table without a final newline, or returns `None` if it has no rows.
+pub(crate) fn text(table: &FaultTable) -> Option<String> {
+    (!table.rows.is_empty()).then(|| lines(table).join("\n"))
+}
+
+/// Renders a short form of one run for each row in which a job was repeated, as the contract allows.
+pub(crate) fn allowed_runs(table: &FaultTable, options: &RenderOptions) -> Vec<String> {
+    let render = |row: &FaultRow| {
+        let example = row.repetition.as_ref()?.example.as_ref()?;
+        let title = format!(
+            "allowed: a job is handled again after a {}",
+            row.fault?.noun()
+        );
+        let steps = brief::allowed_run(example, options);
+        Some(format!(
+            "{}\n\n{steps}",
+            paint(options.palette.strong, &title)
+        ))
+    };
+    table.rows.iter().filter_map(render).collect()
+}
+
 /// The table in the JSON output.
 #[derive(Serialize)]
 pub(crate) struct TableObject {
@@ -133,9 +158,9 @@ struct RowObject {
 impl TableObject {
     /// Returns `None` if the table has no rows.
     pub(crate) fn new(table: &FaultTable) -> Option<TableObject> {
-        (!table.rows.is_empty()).then(|| TableObject {
+        text(table).map(|text| TableObject {
             rows: table.rows.iter().map(RowObject::new).collect(),
-            text: lines(table).join("\n"),
+            text,
         })
     }
 }
@@ -165,5 +190,75 @@ impl RowObject {
             points: row.points,
             points_hit: row.points_hit,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::Property;
+    use rowlock_model::fault::Repetition;
+    use serde_json::json;
+
+    use super::*;
+
+    fn queue() -> FaultTable {
+        let mut table = FaultTable {
+            has_contract: true,
+            ..FaultTable::default()
+        };
+        table.row(None).orders = Orders::UpToWakeups(2);
+        table.row(None).episodes = 1;
+        let delays = table.row(Some(FaultKind::Delay));
+        delays.episodes = 5;
+        delays.points = 3;
+        delays.points_hit = 2;
+        delays.add_repetition(Repetition {
+            pause_ms: Some(30_000),
+            example: None,
+        });
+        table.row(Some(FaultKind::Crash)).violated = Some(Property::from_name(NO_JOB_IS_LOST));
+        table.row(Some(FaultKind::Drop));
+        table
+    }
+
+    #[test]
+    fn each_row_says_how_often_a_job_is_handled_and_what_that_rests_on() {
+        let expected = [
+            "fault  a job is handled             checked",
+            "none   once                         all orders up to 2 wake-ups; 1 episode",
+            "delay  twice after a pause of 30 s  5 episodes, at 2 of 3 points",
+            "crash  NEVER",
+            "drop                                not checked",
+        ];
+        assert_eq!(lines(&queue()), expected);
+    }
+
+    #[test]
+    fn without_the_contract_no_row_claims_anything_about_jobs() {
+        let rows = queue().rows;
+        assert_eq!(result(&rows[0], false), "no violation");
+        assert_eq!(result(&rows[2], false), "violated: no job is lost");
+    }
+
+    #[test]
+    fn a_violation_overrides_a_tolerated_repetition() {
+        let mut row = queue().rows.remove(1);
+        row.violated = Some(Property::from_name(ONLY_A_FAULT_REPEATS));
+        assert_eq!(result(&row, true), "TWICE");
+        assert_eq!(RowObject::new(&row).result, "violated");
+    }
+
+    #[test]
+    fn json_has_typed_rows_unless_the_table_is_empty() {
+        assert!(TableObject::new(&FaultTable::default()).is_none());
+        let rows = &json!(TableObject::new(&queue()))["rows"];
+        let delays = json!({
+            "fault": "delay", "result": "repeated", "pause_ms": 30_000, "orders": "none",
+            "episodes": 5, "points": 3, "points_hit": 2,
+        });
+        assert_eq!(rows[0]["wakeups"], 2);
+        assert_eq!(rows[1], delays);
+        assert_eq!(rows[2]["property"], NO_JOB_IS_LOST);
+        assert_eq!(rows[3]["result"], "not-checked");
     }
 }

@@ -132,6 +132,7 @@ impl HtmlReport {
             entry.verdict = result.verdict();
             entry.expected = Some(result.expected.clone());
             entry.scope = result.scope();
+            entry.faults = exploration.map(|e| e.faults.clone()).unwrap_or_default();
             entry.counts = exploration.map(|e| e.counts.clone());
             entry
                 .notes

@@ -397,6 +397,8 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
 pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
     violations.extend(exploration.violations());
+    let rows = exploration.faults.rows.iter();
+    violations.extend(rows.filter_map(|row| row.repetition.as_ref()?.example.as_deref()));
     if violations.is_empty() {
         return;
     }

@@ -81,6 +81,20 @@ pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderO
     }
 }
 
+/// Renders the most relevant steps of a run that the check has tolerated. Unlike a counterexample, it
+/// blames no statement.
+pub(crate) fn allowed_run(run: &Violation, options: &RenderOptions) -> String {
+    let options = &RenderOptions {
+        verbose: false,
+        ..*options
+    };
+    let frames = Frame::from_violation(run);
+    let mut ranked = rank(run, &steps_to_show(run, notable_steps(run)));
+    ranked.truncate(MIN_LINES);
+    let listing = Listing::new(run, &frames, ranked.iter().copied().collect(), options);
+    listing.lines(&ranked, MIN_LINES).join("\n") + "\n"
+}
+
 /// Renders the run that shows a violation in at most `limit` lines, or in full in verbose mode. A
 /// short run in which every step is relevant, and which has no source lines to show, is drawn as a
 /// timeline. `rest` names the option or file with which the reader gets the full run, such as `-v`.

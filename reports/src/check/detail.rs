@@ -17,7 +17,7 @@ use crate::terminal::{self, Case, CaseResult, RenderOptions};
 
 /// The number of lines available for a case's verdict, notes, counterexample and fixes. The
 /// counterexample is shortened to fit, so that the report of a single finding takes at most 40
-/// lines together with the text before and after it.
+/// lines together with the text before and after it. The table of faults is not counted.
 const FINDING_LINES: usize = 33;
 
 /// The number of lines, out of [`FINDING_LINES`], that are reserved for the fixes. The
@@ -67,11 +67,10 @@ pub fn before_fixes(
     if let Some(violation) = report.violation().filter(|_| is_drawn) {
         head.push_str(&continuation(&violation.detail, Style::new(), options));
     }
-    for line in report
+    let table = report
         .exploration()
-        .iter()
-        .flat_map(|found| faults::lines(&found.faults))
-    {
+        .map_or_else(Vec::new, |found| faults::lines(&found.faults));
+    for line in &table {
         head.push_str(&format!("\n{:INDENT$}{line}", ""));
     }
     head.push_str(&remarks(report, options));
@@ -88,7 +87,7 @@ pub fn before_fixes(
     // The report on workers that never exit has long notes. If it also reserved lines for its
     // advice, too few would be left for the statements.
     let fixes = report.fixes.as_ref().filter(|fixes| !fixes.is_live);
-    let taken = head.lines().count()
+    let taken = head.lines().count() - table.len()
         + confirmation.as_ref().map_or(0, |text| text.lines().count())
         + fixes.map_or(0, |_| FIXES_LINES)
         + acceptance(report, options).lines().count()
@@ -131,6 +130,9 @@ pub fn case(
             let target = report.case.target();
             blocks.push(terminal::violation(&name, &target, warning, "", options));
         }
+    }
+    if let Some(found) = report.exploration().filter(|_| options.verbose) {
+        blocks.extend(faults::allowed_runs(&found.faults, options));
     }
     let draws_all_pinned = drawing == Drawing::Everything && options.verbose;
     for pinned in &report.pinned {
@@ -239,11 +241,15 @@ fn pinned_outcome(pinned: &ReplayReport) -> String {
 
 /// Returns the size of the search, such as `412 states, 1,377 statements`, and its duration if that
 /// is to be reported. If the search found a violation, its size is of little interest and is
-/// included only in verbose mode.
+/// included only in verbose mode. Beside a table of faults, which has the details, the steps suffice.
 fn statistics(report: &CaseReport, verbose: bool) -> String {
     let mut parts = match report.exploration() {
-        Some(exploration) if verbose || report.violation().is_none() => counts(exploration),
-        _ => Vec::new(),
+        _ if !verbose && report.violation().is_some() => Vec::new(),
+        Some(found) if !verbose && !found.faults.rows.is_empty() && found.counts.steps > 0 => {
+            vec![pluralize(found.counts.steps, "step")]
+        }
+        Some(found) => counts(found),
+        None => Vec::new(),
     };
     parts.extend(
         report
@@ -258,7 +264,7 @@ fn counts(exploration: &Exploration) -> Vec<String> {
     let mut parts = Vec::new();
     if let Some(live) = &counts.live {
         // A check that finished without a violation already states the number of episodes in its
-        // verdict, so the number is not repeated here.
+        // table, so the number is not repeated here.
         let is_told = exploration.verdict.is_clean_sample();
         parts.extend((!is_told).then(|| pluralize(live.episodes, "episode")));
         parts.push(format!(

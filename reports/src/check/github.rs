@@ -166,6 +166,10 @@ fn remarks(report: &CaseReport) -> Vec<Annotation> {
             let title = format!("plan-dependent result on {}", report.case.label());
             all.push(annotation("warning", title, warnings.join("\n")));
         }
+        let table = report
+            .exploration()
+            .and_then(|found| crate::faults::text(&found.faults));
+        all.extend(table.map(|table| annotation("notice", detail::outcome(report), table)));
         let note = |note: &String| annotation("notice", "note".to_owned(), note.clone());
         all.extend(report.notes().iter().map(note));
     }

@@ -1,6 +1,7 @@
 //! The input of the HTML report.
 
 use rowlock_model::blame::WrongRows;
+use rowlock_model::fault::FaultTable;
 use rowlock_model::finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::Event;
@@ -86,6 +87,8 @@ pub struct Case {
     /// What the search covered, such as its server, its processes and its bounds on faults. The
     /// verdict applies only within this scope.
     pub scope: Option<String>,
+    /// What a check of programs has established under each kind of fault. It may have no rows.
+    pub faults: FaultTable,
     /// Remarks on the verdict, one sentence each.
     pub notes: Vec<String>,
     /// The statistics of the search.

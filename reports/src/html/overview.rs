@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use super::{Case, Report, findings, run};
+use crate::faults;
 use crate::layout::pluralize;
 use crate::status::Status;
 
@@ -93,6 +94,7 @@ fn entry(case: &Case, first_run: usize) -> Markup {
                     @if !case.status.is_success() { " (expected: " (expected) ")" }
                 }
                 @if let Some(error) = &case.error { pre { (error) } }
+                @if let Some(table) = faults::text(&case.faults) { pre { (table) } }
                 @if let Some(counts) = case.counts.as_ref().filter(|c| c.statements > 0) {
                     p.muted {
                         @if counts.states > 0 { (pluralize(counts.states, "state")) ", " }

@@ -112,6 +112,9 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     pre { (output) }
                 }
             }
+            @if let Some(table) = crate::faults::text(&case.faults) {
+                section.card.output { h2 { "Results by kind of fault" } pre { (table) } }
+            }
             @if is_of_scan && !case.notes.is_empty() {
                 section.card.output { h2 { "Notes" } @for note in &case.notes { p { (note) } } }
             }
