@@ -10,7 +10,7 @@ use rowlock_pipeline::Progress;
 use rowlock_pipeline::report::Case;
 use rowlock_pipeline::report::scan::{Occurrence, RaceReport, text};
 use rowlock_pipeline::report::text::{pluralize, with_separators};
-use rowlock_pipeline::run::Observer;
+use rowlock_pipeline::run::{Observer, Stage};
 use rowlock_pipeline::scan::{RecordingStage, ScanObserver, ScanProgress};
 
 use crate::output::{self, Output};
@@ -28,29 +28,13 @@ const LINE_INTERVAL: Duration = Duration::from_secs(20);
 /// [`ProgressBar::with_notices`], so that the output does not depend on the speed of the machine.
 const NO_PROGRESS_LINES: &str = "ROWLOCK_TEST_NO_PROGRESS_LINES";
 
-/// Follows the first line of progress of a Rust test.
-const HOW_TO_SHORTEN: &str = "ROWLOCK_MAX_TIME=2min sets a time limit, and ROWLOCK_FIXES=never \
-    skips the search for a fix; a search is shorter with fewer jobs, with fewer concurrent tasks in \
-    each client, or with `.faults(\"none\")`, which leaves out timeouts and expiring leases";
-
-/// What a check is doing, and how the user could shorten it.
+/// What a check is doing.
 #[derive(Debug)]
 struct Activity {
     /// The words that follow "now" in a line of progress, such as `starting a server`.
     description: String,
-    /// Advice that has not been shown yet.
-    advice: Option<String>,
-}
-
-impl Activity {
-    /// Returns the lines to print when the check has run for `seconds`. The advice is returned only
-    /// once. If a progress bar already shows the activity, no line describes it.
-    fn take_lines(&mut self, seconds: u64, has_bar: bool) -> Vec<String> {
-        let progress = format!("running for {seconds} s, now {}", self.description);
-        let mut lines = if has_bar { Vec::new() } else { vec![progress] };
-        lines.extend(self.advice.take());
-        lines
-    }
+    /// The stage of a check of programs, which is shown in place of the description.
+    stage: Option<Stage>,
 }
 
 /// A bar on standard error that counts the cases and describes the current search. It is not drawn
@@ -89,7 +73,7 @@ impl ProgressBar {
             has_json_notices: false,
             activity: Mutex::new(Activity {
                 description: "starting".to_owned(),
-                advice: None,
+                stage: None,
             }),
             start: Instant::now(),
             shown: Once::new(),
@@ -101,12 +85,20 @@ impl ProgressBar {
         self.has_json_notices = true;
     }
 
-    /// Calls `check`. Meanwhile, from time to time, sends a notice with any new advice and, if there
-    /// is no bar, one that names the current activity of the check.
+    /// Calls `check`. Meanwhile, keeps the stage on the bar up to date. If there is no bar, sends a
+    /// notice that names the current activity of the check from time to time.
     ///
     /// `is_json` is whether the results are printed as JSON. The Python and Node.js packages read
     /// that format, and copy standard error into their reports, so nothing is printed there.
     pub(crate) fn with_notices<T>(&self, is_json: bool, check: impl FnOnce() -> T) -> T {
+        if self.output.show_progress {
+            let refresh = || {
+                if let Some(stage) = self.activity().stage.as_ref().filter(|_| self.is_due()) {
+                    self.show(stage.to_string());
+                }
+            };
+            return repeat_during(TICK, refresh, check);
+        }
         let is_wanted = if self.has_json_notices {
             self.output.log_progress
         } else {
@@ -115,18 +107,11 @@ impl ProgressBar {
         if !is_wanted || std::env::var_os(NO_PROGRESS_LINES).is_some() {
             return check();
         }
-        let mut for_rust_test = self.has_json_notices.then_some(HOW_TO_SHORTEN);
         let remind = || {
             let seconds = self.start.elapsed().as_secs();
-            let lines = self
-                .activity()
-                .take_lines(seconds, self.output.show_progress);
-            for line in lines {
-                self.notify(&line);
-            }
-            if let Some(advice) = for_rust_test.take() {
-                self.notify(advice);
-            }
+            let stage = self.activity().stage.as_ref().map(Stage::to_string);
+            let activity = stage.unwrap_or_else(|| self.activity().description.clone());
+            self.notify(&format!("running for {seconds} s, now {activity}"));
         };
         repeat_during(LINE_INTERVAL, remind, check)
     }
@@ -186,7 +171,7 @@ impl Observer for ProgressBar {
             (0, 0) => "searching for a violation".to_owned(),
             _ => format!("searching for a violation ({size} so far)"),
         };
-        if !self.is_due() {
+        if !self.is_due() || self.activity().stage.is_some() {
             return;
         }
         let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
@@ -217,13 +202,11 @@ impl Observer for ProgressBar {
         }
     }
 
-    fn suggest(&self, advice: &str) {
-        self.activity().advice = Some(advice.to_owned());
+    fn stage(&self, stage: Option<Stage>) {
+        self.activity().stage = stage;
     }
 
     fn advance(&self) {
-        // The report of the case that has just ended contains the advice.
-        self.activity().advice = None;
         self.bar.inc(1);
         if self.is_due() {
             self.show(String::new());
@@ -402,33 +385,6 @@ mod tests {
             };
             assert_eq!(time_left(progress), expected);
         }
-    }
-
-    fn activity_with_advice() -> Activity {
-        Activity {
-            description: "starting".to_owned(),
-            advice: Some("advice".to_owned()),
-        }
-    }
-
-    #[test]
-    fn a_log_gets_the_activity_each_time_and_the_advice_once() {
-        let mut activity = activity_with_advice();
-        assert_eq!(
-            activity.take_lines(20, false),
-            ["running for 20 s, now starting", "advice"]
-        );
-        assert_eq!(
-            activity.take_lines(40, false),
-            ["running for 40 s, now starting"]
-        );
-    }
-
-    #[test]
-    fn only_the_advice_is_printed_beside_a_bar() {
-        let mut activity = activity_with_advice();
-        assert_eq!(activity.take_lines(20, true), ["advice"]);
-        assert!(activity.take_lines(40, true).is_empty());
     }
 
     #[test]

@@ -29,8 +29,8 @@ use crate::database::simulator;
 use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
-use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt, origin};
-use crate::simulation::live::enqueue_hint;
+use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
+use crate::simulation::listener::{Listener, Stage};
 use crate::simulation::meter;
 use crate::simulation::next::calls_for_clock_advance;
 use crate::simulation::programs::{Loaded, load as load_programs};
@@ -141,6 +141,12 @@ impl<'a> Simulator<'a> {
     }
 }
 
+impl Listener for Simulator<'_> {
+    fn stage(&self, stage: Stage) {
+        self.context.progress.stage(Some(stage));
+    }
+}
+
 impl Backend for Simulator<'_> {
     fn name(&self) -> String {
         format!("simulated {}", self.context.selected.case.version)
@@ -170,16 +176,8 @@ impl Backend for Simulator<'_> {
         // Report once right away. A search that spends its time running programs can take minutes
         // to reach its first progress report.
         observer.update(&selected.named, &Progress::default(), Duration::ZERO);
-        let hint = Vec::from_iter(enqueue_hint(selected.case, &explore));
-        let mut hint = origin::render(&hint, config.origin).pop();
         let on_progress = &mut |progress: &Progress| {
-            // An exhaustive search counts states, so a count of executions of programs shows that
-            // the random episodes for workers that never exit have begun.
-            if let Some(hint) = hint.take_if(|_| progress.executions > 0) {
-                observer.suggest(&format!(
-                    "note: this check consists of randomly chosen runs (episodes), and {hint}"
-                ));
-            }
+            rowlock_program::gauge::publish();
             observer.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())
         };
@@ -192,7 +190,16 @@ impl Backend for Simulator<'_> {
         // Continue with the recorded program runs from the comparison above, so that they need not
         // be repeated.
         let prepared = trials.loaded.map(|loaded| (loaded, trials.seeds));
-        let mut attempt = attempt(scenario, case, is_imported, &explore, prepared, on_progress);
+        let mut attempt = attempt(
+            scenario,
+            case,
+            is_imported,
+            &explore,
+            prepared,
+            self,
+            on_progress,
+        );
+        observer.stage(None);
         let CaseOutcome::Done(found, _) = &mut attempt.outcome else {
             return Ok(attempt);
         };

@@ -37,6 +37,7 @@ pub(crate) use crate::simulation::attempt::{
     Attempt, Outlines, Rejected, attempt, cross_check_obstacle,
 };
 pub use crate::simulation::debugging::Debugging;
+pub use crate::simulation::listener::Stage;
 pub use crate::simulation::{CaseOutcome, ExploreOptions, SearchMode, check_case};
 pub use check::check;
 pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};

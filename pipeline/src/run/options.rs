@@ -162,9 +162,9 @@ pub trait Observer: Sync {
     /// progress update, this notice should also be shown if the output goes to a log.
     fn notify(&self, _notice: &str) {}
 
-    /// Is called with advice on how to make the current search much faster. The report of the case
-    /// has the same advice, so it needs to be shown only if the search takes long.
-    fn suggest(&self, _advice: &str) {}
+    /// Is called when a check of programs begins a stage, and with `None` after its last one. The
+    /// text of a stage changes as the check uses its budget, so display it anew from time to time.
+    fn stage(&self, _stage: Option<super::Stage>) {}
 
     /// Is called after each case, or in a shard after each task.
     fn advance(&self) {}

@@ -123,6 +123,7 @@ fn run_one(
         selected.is_imported,
         &options,
         None,
+        &(),
         &mut |progress| {
             bar.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())

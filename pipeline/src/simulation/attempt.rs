@@ -11,6 +11,7 @@ use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::Seeds;
 
+use super::listener::Listener;
 use super::programs::Loaded;
 use super::{CaseOutcome, ExploreOptions, permission, stages};
 
@@ -129,13 +130,22 @@ pub(crate) fn attempt(
     is_imported: bool,
     options: &ExploreOptions,
     prepared: Option<(Loaded, Seeds)>,
+    listener: &dyn Listener,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     catch_panic(scenario, || {
         if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
             return CaseOutcome::Invalid(refusal).into();
         }
-        stages::check(scenario, case, is_imported, options, prepared, on_progress)
+        stages::check(
+            scenario,
+            case,
+            is_imported,
+            options,
+            prepared,
+            listener,
+            on_progress,
+        )
     })
 }
 

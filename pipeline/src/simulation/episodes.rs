@@ -11,6 +11,7 @@ use rowlock_scenarios::Case;
 
 use super::ExploreOptions;
 use super::attempt::Attempt;
+use super::listener::{Listener, Stage};
 use super::live::{self, Runner};
 use super::meter::Meter;
 use crate::{Note, Setting};
@@ -38,6 +39,7 @@ struct Finished {
 pub(super) struct Episodes<'a> {
     case: &'a Case,
     options: ExploreOptions,
+    listener: &'a dyn Listener,
     runner: Result<Runner<'a>, Box<Attempt>>,
     /// The series in the order of their numbers.
     finished: Vec<Finished>,
@@ -48,11 +50,13 @@ impl<'a> Episodes<'a> {
     pub(super) fn new(
         case: &'a Case,
         options: &ExploreOptions,
+        listener: &'a dyn Listener,
         runner: Result<Runner<'a>, Box<Attempt>>,
     ) -> Episodes<'a> {
         Episodes {
             case,
             options: options.clone(),
+            listener,
             runner,
             finished: Vec::new(),
         }
@@ -95,6 +99,7 @@ impl<'a> Episodes<'a> {
             return;
         };
         let (fault, is_sweep) = purpose(&self.case.bounds.faults(), number);
+        self.listener.stage(Stage::series(fault, is_sweep, meter));
         let series = Series {
             seed: self.options.seed(self.case),
             number,

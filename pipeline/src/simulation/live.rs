@@ -402,7 +402,7 @@ pub(super) fn combine(
 /// Returns the advice to supply a statement that adds a job, if the random episodes of a case have
 /// to restart its programs for lack of one. A case without a property gets no advice, because it
 /// has only a few episodes.
-pub(crate) fn enqueue_hint(case: &Case, options: &ExploreOptions) -> Option<Note> {
+fn enqueue_hint(case: &Case, options: &ExploreOptions) -> Option<Note> {
     let is_slow = case.has_programs() && case.live.enqueue.is_none() && has_property(case, options);
     let text = "each episode starts the programs again; to check many times faster, ";
     let rest = " (an example; use the SQL that adds one of your jobs)";

@@ -1,6 +1,7 @@
 //! Keeps the account of the [steps](work) that one check of programs has used.
 
 use rowlock_model::work::{self, Allowance, Budget};
+use rowlock_program::gauge::{Attachment, Gauge};
 
 /// More steps than any check can use.
 const ENDLESS: u64 = u64::MAX / 4;
@@ -10,14 +11,18 @@ const ENDLESS: u64 = u64::MAX / 4;
 pub(crate) struct Meter {
     pub(crate) budget: Budget,
     /// An allowance that never runs out. What is missing from it is what the check has used.
-    _all: Allowance,
+    _all: (Allowance, Attachment),
+    /// The steps that the check has used, for the display of progress.
+    pub(super) gauge: Gauge,
 }
 
 impl Meter {
     pub(crate) fn start(budget: Budget) -> Meter {
+        let gauge = Gauge::default();
         Meter {
             budget,
-            _all: uncounted(),
+            _all: (Allowance::extra(ENDLESS), gauge.attach()),
+            gauge,
         }
     }
 
@@ -50,6 +55,6 @@ pub(crate) fn with_overdraft(budget: Budget) -> u64 {
 
 /// Keeps the work that follows out of the account, until the result is dropped. The setup is not
 /// counted, because a large one would leave no steps for the check itself.
-pub(crate) fn uncounted() -> Allowance {
-    Allowance::extra(ENDLESS)
+pub(crate) fn uncounted() -> (Allowance, Attachment) {
+    (Allowance::extra(ENDLESS), Gauge::default().attach())
 }

@@ -10,6 +10,7 @@ pub(crate) mod coverage;
 pub(crate) mod debugging;
 mod episodes;
 mod hints;
+pub(crate) mod listener;
 pub(crate) mod live;
 pub(crate) mod meter;
 pub(crate) mod next;
@@ -148,7 +149,7 @@ pub fn check_case(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
-    attempt(scenario, case, false, options, None, on_progress).outcome
+    attempt(scenario, case, false, options, None, &(), on_progress).outcome
 }
 
 /// Applies the options that say what is checked, and adds the monitors that fill in `invalid` and

@@ -17,6 +17,7 @@ use super::attempt::{Attempt, Rejected};
 use super::by_fault::{ByFault, has_left_out, orders};
 use super::conclusion::{Stages, conclude};
 use super::episodes::Episodes;
+use super::listener::{Listener, Stage};
 use super::live::{self, Runner};
 use super::meter::Meter;
 use super::next::{FIRST_WAKEUPS, Next, ProgramFacts};
@@ -32,11 +33,13 @@ pub(super) fn check(
     is_imported: bool,
     options: &ExploreOptions,
     prepared: Option<(Loaded, Seeds)>,
+    listener: &dyn Listener,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     let (loaded, seeds) = prepared.unzip();
     let mut check = Check {
         scenario,
+        listener,
         original: case,
         case: case.with_first_job(&scenario.source),
         is_imported,
@@ -88,6 +91,7 @@ struct FurtherDelays {
 /// The state that the stages of one check share, such as its budget and its recordings.
 struct Check<'a> {
     scenario: &'a Scenario,
+    listener: &'a dyn Listener,
     /// The case as the user has stated it.
     original: &'a Case,
     /// The case for the next search, whose setup adds the first job.
@@ -324,6 +328,9 @@ impl<'a> Check<'a> {
                 on_progress,
             );
         }
+        if self.has_clients() {
+            self.listener.stage(Stage::search(bounds, &self.meter));
+        }
         if !has_plans {
             options.plans = Some(PlanMode::Default);
         }
@@ -427,7 +434,7 @@ impl<'a> Check<'a> {
             self.is_imported,
             &self.options,
         );
-        Episodes::new(self.original, &self.options, runner)
+        Episodes::new(self.original, &self.options, self.listener, runner)
     }
 
     /// Repeats one series of an earlier check, whose share of the budget is now the whole budget.

@@ -307,6 +307,7 @@ impl Process {
     }
 
     fn new(leader: Leader, tree: Tree, events: Events) -> Process {
+        crate::gauge::publish();
         Process {
             leader,
             tree,

@@ -76,6 +76,7 @@ impl Driven for Instance {
     fn give(&mut self, input: Input<'_>) {
         rowlock_model::work::charge(1);
         self.backoff.note_input();
+        crate::gauge::publish();
         match input {
             Input::Send(connection, bytes) => self.send(connection, bytes),
             Input::Close(connection) => self.close(connection),

@@ -1,0 +1,73 @@
+//! Lets another thread watch the [steps](work) that this thread spends, in order to show progress.
+//!
+//! A search can start many programs between two of its own reports of progress, so the count is
+//! published whenever a program starts or gets an input. No decision depends on it.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use rowlock_model::work;
+
+thread_local! {
+    /// The gauge that counts now, and the value of [`work::spent`] when it was last updated.
+    static CURRENT: RefCell<(Gauge, u64)> = RefCell::default();
+}
+
+/// A count of steps that any thread can read. Its clones share the count.
+#[derive(Clone, Debug, Default)]
+pub struct Gauge(Arc<AtomicU64>);
+
+/// Restores the previous gauge of its thread when it is dropped.
+#[derive(Debug)]
+#[must_use = "the gauge stops counting when this value is dropped"]
+pub struct Attachment(Gauge);
+
+impl Gauge {
+    /// Returns the number of steps that have been [published](publish).
+    pub fn steps(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    /// Counts the steps of this thread on this gauge, and on no other, until the result is dropped.
+    pub fn attach(&self) -> Attachment {
+        Attachment(switch_to(self))
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        switch_to(&self.0);
+    }
+}
+
+fn switch_to(gauge: &Gauge) -> Gauge {
+    publish();
+    CURRENT.replace((gauge.clone(), work::spent())).0
+}
+
+/// Brings the gauge of this thread up to date.
+pub fn publish() {
+    CURRENT.with_borrow_mut(|(gauge, published)| {
+        gauge.0.fetch_add(work::spent() - *published, Relaxed);
+        *published = work::spent();
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_innermost_gauge_counts() {
+        let check = Gauge::default();
+        let _attached = check.attach();
+        work::charge(1);
+        let setup = Gauge::default().attach();
+        work::charge(10);
+        drop(setup);
+        work::charge(100);
+        publish();
+        assert_eq!(check.steps(), 101);
+    }
+}
