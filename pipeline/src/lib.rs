@@ -28,12 +28,12 @@ pub mod supervise;
 use rowlock_embedded::internals::output;
 use rowlock_embedded::{
     BoxedEngine, Counts, DbError, DefaultVersions, ErrorClass, Event, Exploration,
-    IncompleteReason, Note, Scope, SessionId, Setting, VacuousReason, Value, Violation,
+    IncompleteReason, Note, Scope, SessionId, Setting, VacuousReason, Value,
 };
 // The types that options and results consist of.
 pub use rowlock_embedded::{
     Bounds, DatabaseName, Dialect, Granularity, Guarantee, Isolation, Limits, PlanMode, Progress,
-    Random, Reductions, ServerVersion, Threads, Verdict,
+    Random, Reductions, ServerVersion, Threads, Verdict, Violation,
 };
 pub use rowlock_model::work::Budget;
 

@@ -21,14 +21,15 @@ use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_
 use rowlock_real::proxy::Errors;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
-use rowlock_scenarios::scenario::Process;
+use rowlock_scenarios::scenario::{Expectation, Process};
 use rowlock_wire::explore::Seeds;
 
 use super::{Backend, ErrorRules, SearchContext, SearchOptions, Trial, TrialLimits, Trials};
 use crate::database::simulator;
 use crate::report::Diagnostic;
+use crate::run::check::remember_secrets;
 use crate::run::servers::{Servers, TimeLimit};
-use crate::run::suite::{self, SelectedCase};
+use crate::run::suite::{self, OnViolation, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
 use crate::simulation::listener::{Listener, Stage};
 use crate::simulation::meter;
@@ -57,6 +58,9 @@ pub(crate) struct Simulator<'a> {
     /// for fixes since then.
     search_runs: u64,
     trial_runs: Rc<Cell<u64>>,
+    /// The receiver of the first violation after which the check continues.
+    on_violation: &'a OnViolation<'a>,
+    has_reported: Cell<bool>,
 }
 
 impl<'a> Simulator<'a> {
@@ -67,6 +71,16 @@ impl<'a> Simulator<'a> {
             has_departed: false,
             search_runs: 0,
             trial_runs: Rc::default(),
+            on_violation: &|_, _| {},
+            has_reported: Cell::new(false),
+        }
+    }
+
+    /// Passes an unexpected violation to `on_violation` at once if the search continues after it.
+    pub(crate) fn reporting_to(self, on_violation: &'a OnViolation<'a>) -> Simulator<'a> {
+        Simulator {
+            on_violation,
+            ..self
         }
     }
 
@@ -144,6 +158,25 @@ impl<'a> Simulator<'a> {
 impl Listener for Simulator<'_> {
     fn stage(&self, stage: Stage) {
         self.context.progress.stage(Some(stage));
+    }
+
+    fn interim(&self, result: &Attempt) {
+        let SearchContext {
+            selected, config, ..
+        } = self.context;
+        let Some(mut found) = result.found().cloned() else {
+            return;
+        };
+        config.take_accepted(selected.case, &mut found);
+        // A resumed search can still withdraw a violation of `no race`, with other random seeds.
+        if let Verdict::Violated(violation) = &found.verdict
+            && violation.property != rowlock_model::Guarantee::NoRace
+            && selected.case.expect == Expectation::Holds
+            && !self.has_reported.replace(true)
+        {
+            remember_secrets(selected, &found);
+            (self.on_violation)(&selected.named, violation);
+        }
     }
 }
 

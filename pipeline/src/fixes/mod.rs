@@ -63,7 +63,7 @@ pub(crate) struct Surroundings<'a> {
 
 impl Checker<'_> {
     /// Returns the violation in `report`, if the options ask for a fix or for advice on it.
-    fn violation_to_fix<'r>(&self, report: &'r CaseReport) -> Option<&'r Violation> {
+    pub(crate) fn violation_to_fix<'r>(&self, report: &'r CaseReport) -> Option<&'r Violation> {
         let is_wanted = match self.config.fixes {
             TryFixes::Never => false,
             TryFixes::AdviceOnly | TryFixes::Auto => !report.result()?.as_expected,

@@ -8,6 +8,7 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::Note;
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
+use rowlock_reports::fixes::Fixes;
 use rowlock_reports::policy::FailOn;
 use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::status::Status;
@@ -15,7 +16,7 @@ use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
 use rowlock_scenarios::scenario::Expectation;
 
-use super::suite::{self, Search, SelectedCase};
+use super::suite::{self, OnViolation, Search, SelectedCase};
 use super::{
     Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
     ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
@@ -42,7 +43,7 @@ pub fn check(scenario: &Scenario, case: &Case, options: &CheckOptions) -> CaseRe
         add_failure(&mut report, failure);
         return report;
     }
-    let search = suite::search_alone(options, &selected, &());
+    let search = suite::search_alone(options, &selected, &(), &|_, _| {});
     Checker::new(options, &(), 1).complete(&selected, search)
 }
 
@@ -51,9 +52,10 @@ pub(crate) struct Checker<'a> {
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
     pub(crate) servers: real::Servers,
-    /// A callback that receives the report of a case just before the search for fixes starts, so
-    /// that the violation can be shown without waiting for that search.
+    /// A callback that receives the report of a case just before a confirmation or the search for
+    /// fixes starts, so that the violation can be shown without waiting for them.
     pub(crate) on_finding: &'a dyn Fn(&CaseReport) -> Result<(), Failure>,
+    pub(crate) on_violation: &'a OnViolation<'a>,
     /// Whether a counterexample is shown even if the file expects it.
     shows_expected: bool,
 }
@@ -70,6 +72,7 @@ impl<'a> Checker<'a> {
             progress,
             servers: real::Servers::default(),
             on_finding: &|_| Ok(()),
+            on_violation: &|_, _| {},
             shows_expected: file_count == 1 || config.replay_hints == ReplayHints::Always,
         }
     }
@@ -117,6 +120,16 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) {
+        // Programs sleep in real time on a server, so their confirmation can take minutes.
+        let is_slow = self.config.confirm && selected.case.has_programs();
+        if is_slow && report.violation().is_some() && !report.status().is_success() {
+            let mut early = report.clone();
+            // The steps leave room for the fixes that will follow them.
+            early.fixes = self.violation_to_fix(report).map(|_| Fixes::default());
+            if let Err(failure) = (self.on_finding)(&early) {
+                return add_failure(report, failure);
+            }
+        }
         if report.exploration().is_some_and(|e| e.scope.live.is_some()) {
             self.add_live_confirmation(backend, selected, elapsed, report);
         } else {

@@ -197,7 +197,7 @@ impl Checker<'_> {
             is_imported,
             ..state.original.clone()
         };
-        let search = suite::search_alone(self.config, &variant, self.progress);
+        let search = suite::search_alone(self.config, &variant, self.progress, self.on_violation);
         let (attempt, duration) = search.expect("the case has been searched before");
         state.elapsed += duration;
         attempt

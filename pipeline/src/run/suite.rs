@@ -21,7 +21,7 @@ use super::{
 use crate::backend::{Backend, SearchContext, SearchOptions, Simulator};
 use crate::input::LoadedScenario;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
-use crate::{Threads, supervise};
+use crate::{Threads, Violation, supervise};
 
 /// The selected cases of some scenario files.
 #[derive(Debug)]
@@ -36,8 +36,20 @@ pub struct Suite<'a> {
 /// A result of [`Suite::run`]. The results arrive in the order of the files and their cases.
 #[derive(Clone, Copy, Debug)]
 pub enum SuiteEvent<'a> {
-    /// A case has a violation, for which fixes are about to be tried. A [`Case`](Self::Case) event
-    /// for the same case follows once they have been.
+    /// A violation has been found, and the other kinds of faults are still to be checked. This event
+    /// is left out if several cases are searched in parallel.
+    Violation {
+        /// The file of the case.
+        file: &'a SelectedFile<'a>,
+        /// The reports of the file's previous cases.
+        earlier: &'a [CaseReport],
+        /// The case.
+        case: &'a ReportCase,
+        /// The violation.
+        violation: &'a Violation,
+    },
+    /// A case has a violation, which is about to be confirmed, or for which fixes are about to be
+    /// tried. This event can precede each of the two. A [`Case`](Self::Case) event follows.
     Finding {
         /// The file of the case.
         file: &'a SelectedFile<'a>,
@@ -138,6 +150,9 @@ impl<'a> Suite<'a> {
         let on_finding = |report: &CaseReport| listener.borrow_mut().finding(report);
         let mut checker = Checker::new(config, progress, files.len());
         checker.on_finding = &on_finding;
+        let on_violation =
+            |case: &ReportCase, found: &Violation| listener.borrow_mut().violation(case, found);
+        checker.on_violation = &on_violation;
         let mut run = Run {
             checker,
             listener: &listener,
@@ -153,7 +168,8 @@ impl<'a> Suite<'a> {
             run.check_in_parallel(files, &cases, config)?;
         } else {
             run.check_files(files, |selected| {
-                (!supervise::is_interrupted()).then(|| search_alone(config, selected, progress))
+                (!supervise::is_interrupted())
+                    .then(|| search_alone(config, selected, progress, &on_violation))
             })?;
         }
         run.report.elapsed = config.timings.then(|| start.elapsed());
@@ -280,18 +296,27 @@ pub(crate) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
 /// or is explored on a real server.
 pub(crate) type Search = Option<(Attempt, Duration)>;
 
+/// Receives a violation of a case whose search has not ended yet.
+pub(crate) type OnViolation<'a> = dyn Fn(&ReportCase, &Violation) + 'a;
+
 /// Runs the search of one case, while no other case is being searched.
 pub(crate) fn search_alone(
     config: &CheckOptions,
     selected: &SelectedCase<'_>,
     bar: &dyn Observer,
+    on_violation: &OnViolation<'_>,
 ) -> Search {
     let _core = config.explore.threads.occupy();
-    search(config, selected, bar)
+    search(config, selected, bar, on_violation)
 }
 
 /// Explores one case on the simulator until it finishes or is interrupted.
-fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer) -> Search {
+fn search(
+    config: &CheckOptions,
+    selected: &SelectedCase<'_>,
+    bar: &dyn Observer,
+    on_violation: &OnViolation<'_>,
+) -> Search {
     if selected.case.processes.is_empty() || config.needs_real(selected.case) {
         return None;
     }
@@ -301,8 +326,9 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
         config,
         progress: bar,
     };
-    let searched =
-        Simulator::new(context, &[]).search(&SearchOptions::of_check(config, selected.case));
+    let searched = Simulator::new(context, &[])
+        .reporting_to(on_violation)
+        .search(&SearchOptions::of_check(config, selected.case));
     let attempt = searched.unwrap_or_else(|failure| {
         let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
         CaseOutcome::Internal(problem).into()
@@ -319,6 +345,18 @@ struct Listener<'e> {
 }
 
 impl Listener<'_> {
+    fn violation(&mut self, case: &ReportCase, violation: &Violation) {
+        if let Some(file) = self.file {
+            // If the output is closed, the event for the whole case reports that.
+            let _ = (self.on_event)(SuiteEvent::Violation {
+                file,
+                earlier: &self.cases,
+                case,
+                violation,
+            });
+        }
+    }
+
     fn finding(&mut self, report: &CaseReport) -> Result<(), Failure> {
         self.file.map_or(Ok(()), |file| {
             (self.on_event)(SuiteEvent::Finding {
@@ -404,7 +442,7 @@ impl<'e> Run<'_, 'e> {
                         let at = next.fetch_add(1, Ordering::Relaxed);
                         let Some(selected) = cases.get(at) else { break };
                         if sender
-                            .send((at, search(config, selected, progress)))
+                            .send((at, search(config, selected, progress, &|_, _| {})))
                             .is_err()
                         {
                             break;

@@ -99,6 +99,9 @@ impl<'a> Episodes<'a> {
             return;
         };
         let (fault, is_sweep) = purpose(&self.case.bounds.faults(), number);
+        if let Some(last) = self.finished.last() {
+            self.listener.interim(&last.attempt);
+        }
         self.listener.stage(Stage::series(fault, is_sweep, meter));
         let series = Series {
             seed: self.options.seed(self.case),

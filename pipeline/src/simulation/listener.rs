@@ -7,6 +7,7 @@ use rowlock_model::number::with_separators;
 use rowlock_model::work::Budget;
 use rowlock_program::gauge::Gauge;
 
+use super::attempt::Attempt;
 use super::meter::Meter;
 use crate::Bounds;
 
@@ -14,6 +15,9 @@ use crate::Bounds;
 pub(crate) trait Listener {
     /// Is called before each search and each series of episodes.
     fn stage(&self, _stage: Stage) {}
+
+    /// Is called with the latest result before episodes continue the check.
+    fn interim(&self, _result: &Attempt) {}
 }
 
 impl Listener for () {}

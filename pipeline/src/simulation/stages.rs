@@ -211,6 +211,7 @@ impl<'a> Check<'a> {
             Next::ExamineStops => return self.examine_stops(search),
             Next::FurtherDelays(count) => return self.try_delays(count, search, on_progress),
             Next::Sweep => {
+                self.listener.interim(search);
                 let episodes = self.new_episodes();
                 return self
                     .episodes

@@ -1,6 +1,7 @@
 //! One case as text: its status and verdict, its scope, notes and warnings, and its counterexample.
 
 use anstyle::Style;
+use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use super::CaseReport;
@@ -46,6 +47,70 @@ pub fn heading(text: &str, options: &RenderOptions) -> String {
     paragraph(text, options.palette.strong, options)
 }
 
+/// The text of a case at some point of its check. Later drafts of the same case refine it.
+#[derive(Clone, Debug, Default)]
+pub struct Draft {
+    /// The verdict, with its table and its notes.
+    head: String,
+    steps: String,
+    /// The run that `steps` shows.
+    run: Option<Schedule>,
+    /// What follows the steps, such as the confirmation and the fixes.
+    rest: String,
+}
+
+impl Draft {
+    fn without_steps(head: String) -> Draft {
+        Draft {
+            head,
+            ..Draft::default()
+        }
+    }
+
+    /// Returns what remains to be printed after an `earlier` draft of the case, or the whole text if
+    /// there was none. The verdict is repeated if it has changed, but no run is shown twice.
+    pub fn text_after(&self, earlier: Option<&Draft>) -> String {
+        let Draft {
+            head, steps, rest, ..
+        } = self;
+        let Some(earlier) = earlier else {
+            return format!("{head}{steps}{rest}");
+        };
+        match rest.strip_prefix(&earlier.rest) {
+            _ if earlier.run != self.run => format!("\n{head}{steps}{rest}"),
+            Some(new) if earlier.head == *head => new.to_owned(),
+            _ => format!("\n{head}{rest}"),
+        }
+    }
+}
+
+/// Renders a violation of a case whose check continues, so that there is no verdict yet. The run is
+/// shortened unless `is_whole`.
+pub fn before_verdict(
+    case: &Case,
+    violation: &Violation,
+    is_whole: bool,
+    options: &RenderOptions,
+) -> Draft {
+    let title = format!(
+        "Found a violation of `{}` on {}; the check continues.",
+        violation.property,
+        case.label()
+    );
+    let steps = if is_whole {
+        terminal::counterexample(violation, options)
+    } else {
+        brief::counterexample(violation, FINDING_LINES, "-v", options)
+    };
+    let detail = continuation(&violation.detail, Style::new(), options);
+    Draft {
+        head: format!("{}{detail}\n", heading(&title, options)),
+        steps: format!("\n{steps}"),
+        run: Some(violation.schedule.clone()),
+        rest: String::new(),
+    }
+}
+
 /// Renders the first part of the output of [`case`]: the verdict, the counterexample and the result
 /// of rerunning it on a real server. These lines do not depend on the fixes, so they can be printed
 /// while the search for fixes is still running.
@@ -54,7 +119,7 @@ pub fn before_fixes(
     label_width: usize,
     drawing: Drawing<'_>,
     options: &RenderOptions,
-) -> String {
+) -> Draft {
     let mut head = StatusLine {
         status: report.status(),
         label: &report.case.label(),
@@ -75,10 +140,14 @@ pub fn before_fixes(
     }
     head.push_str(&remarks(report, options));
     let Some(violation) = report.violation() else {
-        return head + "\n";
+        return Draft::without_steps(head + "\n");
     };
     if !is_drawn {
-        return head + &undrawn_counterexample(report, drawing, options) + "\n";
+        let text = undrawn_counterexample(report, drawing, options) + "\n";
+        return Draft {
+            rest: text.trim_start_matches('\n').to_owned(),
+            ..Draft::without_steps(head + "\n")
+        };
     }
     let confirmation = report.confirmation.as_ref().map(|confirmation| {
         let style = confirmation.status().style(&options.palette);
@@ -103,7 +172,12 @@ pub fn before_fixes(
     };
     let confirmation = confirmation.map_or_else(String::new, |text| format!("\n{text}\n"));
     let gap = if steps.is_empty() { "" } else { "\n" };
-    format!("{head}\n{gap}{steps}{confirmation}")
+    Draft {
+        head: head + "\n",
+        steps: format!("{gap}{steps}"),
+        run: Some(violation.schedule.clone()),
+        rest: confirmation,
+    }
 }
 
 /// Renders a case, with its [label](Case::label) padded to `label_width`. The result ends with a
@@ -114,7 +188,18 @@ pub fn case(
     drawing: Drawing<'_>,
     options: &RenderOptions,
 ) -> String {
-    let mut out = before_fixes(report, label_width, drawing, options);
+    final_draft(report, label_width, drawing, options).text_after(None)
+}
+
+/// Like [`case`], for a case of which an earlier draft may have been printed.
+pub fn final_draft(
+    report: &CaseReport,
+    label_width: usize,
+    drawing: Drawing<'_>,
+    options: &RenderOptions,
+) -> Draft {
+    let mut draft = before_fixes(report, label_width, drawing, options);
+    let out = &mut draft.rest;
     let is_drawn = matches!(drawing, Drawing::Counterexample | Drawing::Everything);
     let mut blocks = Vec::new();
     match report.violation() {
@@ -146,7 +231,7 @@ pub fn case(
     if !blocks.is_empty() || (is_drawn && report.violation().is_some()) {
         out.push('\n');
     }
-    out
+    draft
 }
 
 /// Renders a case in full and without color, for embedding in another format.
@@ -398,4 +483,28 @@ pub(crate) fn paragraph(text: &str, style: Style, options: &RenderOptions) -> St
     let lines = wrap(text, options.width, 2);
     let lines: Vec<String> = lines.iter().map(|line| paint(style, line)).collect();
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn draft(head: &str, rest: &str) -> Draft {
+        Draft {
+            head: head.to_owned(),
+            steps: " steps".to_owned(),
+            run: Some(Schedule::default()),
+            rest: rest.to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_later_draft_repeats_only_what_has_changed() {
+        let last = draft("FAIL", " confirmed fix");
+        let after = |earlier: Draft| last.text_after(Some(&earlier));
+        assert_eq!(last.text_after(None), "FAIL steps confirmed fix");
+        assert_eq!(after(draft("FAIL", " confirmed")), " fix");
+        assert_eq!(after(draft("found", "")), "\nFAIL confirmed fix");
+        assert_eq!(after(Draft::default()), "\nFAIL steps confirmed fix");
+    }
 }

@@ -116,6 +116,12 @@ pub(super) fn report(
     let report = progress.with_notices(is_json, || {
         suite.run(&progress, &mut |event| {
             progress.suspend(|| match event {
+                SuiteEvent::Violation {
+                    file,
+                    earlier,
+                    case,
+                    violation,
+                } => reporter.violation(file, earlier, case, violation),
                 SuiteEvent::Finding {
                     file,
                     earlier,

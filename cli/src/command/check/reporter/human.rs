@@ -1,8 +1,9 @@
 //! `--format human`: results in the style of a test runner.
 
-use rowlock_pipeline::report::detail::{self, Drawing};
+use rowlock_pipeline::Violation;
+use rowlock_pipeline::report::detail::{self, Draft, Drawing};
 use rowlock_pipeline::report::text::width;
-use rowlock_pipeline::report::{CaseReport, FileReport, RunReport, overview};
+use rowlock_pipeline::report::{Case, CaseReport, FileReport, RunReport, overview};
 use rowlock_pipeline::run::{Failure, Origin};
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
@@ -19,8 +20,8 @@ pub(super) struct Human<'a> {
     shows_cases: bool,
     path_width: usize,
     ends_with_empty_line: bool,
-    /// What has been printed of the case whose fixes are being tried.
-    printed: Option<String>,
+    /// What has been printed of the case that is being checked.
+    printed: Option<Draft>,
 }
 
 impl<'a> Human<'a> {
@@ -60,9 +61,20 @@ impl<'a> Human<'a> {
         self.is_single_file || !report.status().is_success()
     }
 
+    fn draws_everything(&self) -> bool {
+        self.config.report.steps || (self.is_single_file && self.output.render_options.verbose)
+    }
+
+    /// Prints what `draft` adds to the current case.
+    fn write_draft(&mut self, draft: Draft) -> Result<(), Failure> {
+        self.write(&draft.text_after(self.printed.as_ref()))?;
+        self.printed = Some(draft);
+        Ok(())
+    }
+
     /// Chooses what to draw. A counterexample that several databases share is drawn once.
     fn drawing<'r>(&self, earlier: &'r [CaseReport], report: &CaseReport) -> Drawing<'r> {
-        if self.config.report.steps || (self.is_single_file && self.output.render_options.verbose) {
+        if self.draws_everything() {
             return Drawing::Everything;
         }
         if !self.wants_drawing(report) {
@@ -101,13 +113,8 @@ impl<'a> Human<'a> {
     ) -> Result<(), Failure> {
         let drawing = self.drawing(earlier, report);
         let options = &self.output.render_options;
-        let text = detail::case(report, label_width, drawing, options);
-        // An error in the search for fixes changes the status, and the case is then printed again.
-        let rest = self
-            .printed
-            .take()
-            .and_then(|start| text.strip_prefix(&start));
-        self.write(rest.unwrap_or(&text))?;
+        self.write_draft(detail::final_draft(report, label_width, drawing, options))?;
+        self.printed = None;
         print_problems(earlier, report, self.output);
         Ok(())
     }
@@ -119,6 +126,22 @@ impl Reporter for Human<'_> {
         let version = env!("CARGO_PKG_VERSION");
         let seed = self.config.seed;
         self.write(&format!("rowlock {version}, seed {seed}\n\n"))
+    }
+
+    fn violation(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        case: &Case,
+        violation: &Violation,
+    ) -> Result<(), Failure> {
+        if !self.shows_cases {
+            return Ok(());
+        }
+        self.start_case(file, earlier)?;
+        let options = &self.output.render_options;
+        let is_whole = self.draws_everything();
+        self.write_draft(detail::before_verdict(case, violation, is_whole, options))
     }
 
     fn finding(
@@ -133,10 +156,7 @@ impl Reporter for Human<'_> {
         let label_width = self.start_case(file, earlier)?;
         let drawing = self.drawing(earlier, report);
         let options = &self.output.render_options;
-        let text = detail::before_fixes(report, label_width, drawing, options);
-        self.write(&text)?;
-        self.printed = Some(text);
-        Ok(())
+        self.write_draft(detail::before_fixes(report, label_width, drawing, options))
     }
 
     fn case(

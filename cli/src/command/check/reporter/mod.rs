@@ -4,7 +4,8 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock_pipeline::report::{CaseReport, Diagnostic, FileReport, ProblemKind, RunReport};
+use rowlock_pipeline::Violation;
+use rowlock_pipeline::report::{Case, CaseReport, Diagnostic, FileReport, ProblemKind, RunReport};
 use rowlock_pipeline::run::{Failure, SelectedFile};
 
 use crate::args::CheckFormat;
@@ -19,7 +20,18 @@ pub(super) trait Reporter {
         Ok(())
     }
 
-    /// Is called before fixes are tried for a case, with the arguments of [`case`](Self::case).
+    /// Is called with a violation after which the check of its case continues.
+    fn violation(
+        &mut self,
+        _file: &SelectedFile<'_>,
+        _earlier: &[CaseReport],
+        _case: &Case,
+        _violation: &Violation,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Is called before a confirmation and before fixes, with the arguments of [`case`](Self::case).
     fn finding(
         &mut self,
         _file: &SelectedFile<'_>,
