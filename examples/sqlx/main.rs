@@ -5,6 +5,7 @@
 #![cfg(target_os = "linux")]
 
 mod lease;
+mod mailer;
 
 use rowlock::Explorer;
 use sqlx::{AssertSqlSafe, PgPool};

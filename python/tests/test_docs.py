@@ -39,9 +39,10 @@ INSTALLATION = re.compile(r"\./test|\./provision|(\S*pip|npm|cargo) install|pyth
 DUMP = re.compile(r"pg_dump .*> schema\.sql$")
 CARGO_RUN = re.compile(r"^cargo run (--release )?-p rowlock-cli --")
 
-# The parts of the output that depend on the machine.
+# The parts of the output that depend on the machine, or on how much work fits into a budget.
 VARIABLE = [
     (re.compile(r" *\b\d+(\.\d+)? ?m?s\b"), " [time]"),
+    (re.compile(r"\b\d[\d,]* episodes?\b"), "[episodes]"),
     (re.compile(r"\b(PostgreSQL|MySQL|MariaDB) \d+(\.\d+)+"), r"\1 [version]"),
 ]
 
