@@ -262,3 +262,113 @@ fn a_silent_timeout_expires_without_a_delay_while_a_statement_waits_for_a_lock()
     };
     assert_violated(&search(&programs, bounds).verdict);
 }
+
+/// Returns a worker that reads its settings with a fatal timeout of 30 s, claims a job, and extends its
+/// lease every 15 s while it works. Only the work has a timer that matters. The claim depends on the
+/// fraction of the current second, as a lease does that is rounded to seconds.
+fn worker_with_heartbeat() -> Box<dyn Driven> {
+    let mut has_settings = false;
+    let mut job_start = None;
+    Scripted::start(move |program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => {
+            program.set_timeout("pool", Duration::from_millis(5_500));
+            program.set_timeout("fatal", seconds(30));
+            program.send("settings", "SELECT n FROM log");
+        }
+        Event::Timer("fatal") if !has_settings => program.exit(Exit::Status(1)),
+        Event::Reply("settings") => {
+            has_settings = true;
+            program.set_timeout("idle", seconds(10));
+            program.set_interval("heartbeat", seconds(15));
+            program.set_timeout("monitor", seconds(60));
+            let lease = 1_000 + program.read_monotonic_clock().subsec_millis();
+            program.send("claim", &format!("INSERT INTO log VALUES ({lease})"));
+        }
+        Event::Reply("claim") => program.send("load", "SELECT max(n) FROM log"),
+        Event::Reply("load") => {
+            job_start = Some(program.read_monotonic_clock());
+            program.send("work", "UPDATE log SET n = 2");
+        }
+        Event::Timer("heartbeat") => {
+            let now = program.read_monotonic_clock();
+            if job_start.is_some_and(|start| start < now) {
+                program.report("lease extended");
+            }
+        }
+        // This timer is silent during slow replies, but acts if two pauses have made it overdue.
+        Event::Timer("monitor") if job_start.is_some() => program.report("busy"),
+        Event::Reply("work") => {
+            job_start = None;
+            program.send("finish", "DELETE FROM log");
+        }
+        Event::Reply(_) => program.exit(Exit::Success),
+        Event::Timer(_) | Event::Request => {}
+    })
+}
+
+/// Each idle timer that is mistaken for a timeout adds runs in which a reply is slow enough for it.
+#[test]
+fn a_rounded_lease_and_a_heartbeat_do_not_turn_idle_timers_into_timeouts() {
+    let bounds = Bounds {
+        delays: Some(1),
+        max_delay_ms: 35_000,
+        ..Bounds::default()
+    };
+    let exploration = search(&[Program::in_memory(worker_with_heartbeat)], bounds);
+    assert_eq!(exploration.verdict, Verdict::Holds);
+    assert_eq!(exploration.counts.program_runs, 28);
+}
+
+#[test]
+fn a_silent_timeout_before_a_fatal_one_changes_a_value_of_a_program_that_measures_time() {
+    let start = || {
+        let mut has_timed_out = false;
+        let mut has_reply = false;
+        Scripted::start(move |program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("count", "SELECT count(*) FROM log"),
+            Event::Reply("count") => {
+                let now = program.read_monotonic_clock().as_secs();
+                program.set_timeout("timeout", seconds(5));
+                program.set_timeout("fatal", seconds(30));
+                program.send("query", &format!("SELECT n FROM log WHERE n > {now}"));
+            }
+            Event::Timer("timeout") => has_timed_out = true,
+            Event::Timer("fatal") if !has_reply => program.exit(Exit::Status(1)),
+            Event::Reply("query") => {
+                has_reply = true;
+                let value = u8::from(has_timed_out);
+                program.send("write", &format!("INSERT INTO log VALUES ({value})"));
+            }
+            Event::Reply(_) => program.exit(Exit::Success),
+            Event::Timer(_) | Event::Request => {}
+        })
+    };
+    assert_violated(&verdict_of(start));
+}
+
+#[test]
+fn a_deadline_after_a_silent_timeout_counts_from_the_start_of_the_wait() {
+    let start = || {
+        let mut has_timed_out = false;
+        Scripted::start(move |program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => {
+                program.set_timeout("timeout", seconds(10));
+                program.send("query", "SELECT n FROM log");
+            }
+            Event::Timer(_) => has_timed_out = true,
+            Event::Reply("query") => {
+                let sql = match (has_timed_out, program.read_monotonic_clock().as_secs()) {
+                    (true, 20..25) => BAD_WRITE,
+                    (true, 25..) => "DELETE FROM log",
+                    _ => "INSERT INTO log VALUES (0)",
+                };
+                program.send("write", sql);
+            }
+            Event::Reply(_) | Event::Request => program.exit(Exit::Success),
+        })
+    };
+    assert_violated(&verdict_of(start));
+}

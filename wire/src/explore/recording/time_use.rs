@@ -186,9 +186,9 @@ impl Recording {
         }
         self.time.measures_time |= self.has_sharing(|s| matches!(s, Sharing::Concrete(_)));
         while !work::is_exhausted()
-            && let Some(path) = self.next_history_to_delay()
+            && let Some((path, first_untested)) = self.next_history_to_delay()
         {
-            self.delay_every_input(server, &path, max_delay);
+            self.delay_every_input(server, &path, first_untested, max_delay);
         }
         if self.time.measures_time && !work::is_exhausted() {
             for (path, late) in self.paused_histories() {
@@ -245,15 +245,27 @@ impl Recording {
         parent.map_or(0, |(parent, _)| self.recorded(*parent).kind())
     }
 
+    /// Returns the microseconds for which timers expire without a visible effect, if that is the input
+    /// of a node.
+    fn silence(&self, id: NodeId) -> Option<i64> {
+        match self.nodes[id].parent {
+            Some((_, Input::SilentTimers(micros))) => Some(micros),
+            _ => None,
+        }
+    }
+
+    /// Returns the microseconds for which timers have expired without a visible effect while the program
+    /// waited for the input of a node, if any have.
+    fn silence_before(&self, id: NodeId) -> Option<i64> {
+        self.silence(self.nodes[id].parent.as_ref()?.0)
+    }
+
     /// Returns whether a late run may pause before the input of a node. It may not where a pause is
     /// known to make the run differ. Nor may it lengthen a recorded wait during which silent timers
     /// have expired, because that wait has ended just before a timer with an effect.
     fn admits_pause(&self, id: NodeId) -> bool {
-        let is_silence =
-            |id: NodeId| matches!(self.nodes[id].parent, Some((_, Input::SilentTimers(_))));
-        let parent = self.nodes[id].parent.as_ref();
-        !is_silence(id)
-            && !parent.is_some_and(|(parent, _)| is_silence(*parent))
+        self.silence(id).is_none()
+            && self.silence_before(id).is_none()
             && !self.time.punctual.contains(&self.wait_before(id))
     }
 
@@ -288,9 +300,9 @@ impl Recording {
     }
 
     /// Returns the next history to repeat with pauses: the one with the most kinds of
-    /// time-sensitive steps that have not been tested yet. Marks those kinds as tested. Returns
-    /// `None` if none is left or a limit has been reached.
-    fn next_history_to_delay(&mut self) -> Option<Vec<NodeId>> {
+    /// time-sensitive steps that have not been tested yet, and the index of its first such step. Marks
+    /// those kinds as tested. Returns `None` if none is left or a limit has been reached.
+    fn next_history_to_delay(&mut self) -> Option<(Vec<NodeId>, usize)> {
         let new_occasions = |path: Vec<NodeId>| {
             let all = path.iter().filter_map(|id| self.occasion(*id));
             let new = all.filter(|occasion| !self.time.occasions.contains(occasion));
@@ -299,7 +311,9 @@ impl Recording {
         let candidates = self.complete_histories().map(new_occasions);
         let (new, path) = candidates.max_by_key(|(new, _)| new.len())?;
         self.time.occasions.extend(&new);
-        (!new.is_empty() && !self.limits.must_stop()).then_some(path)
+        let is_new = |id: &NodeId| self.occasion(*id).is_some_and(|kind| new.contains(&kind));
+        let first_untested = path.iter().position(is_new)?;
+        (!self.limits.must_stop()).then_some((path, first_untested))
     }
 
     /// Returns whether a timer could fire while the program waits for the reply that leads to this
@@ -314,20 +328,28 @@ impl Recording {
     /// Repeats the history `path` with the longest pause before each input, and records which
     /// timers are timeouts and whether the program measures time. A run ends at its first
     /// difference from the recording. If a timer has caused that, another run is made without
-    /// firing this timer, to test the later steps.
-    fn delay_every_input(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
+    /// firing this timer, to test the later steps. The steps before the index `first_untested` have
+    /// already been tested with other histories.
+    fn delay_every_input(
+        &mut self,
+        server: &mut dyn Engine,
+        path: &[NodeId],
+        first_untested: usize,
+        max_delay: i64,
+    ) {
         // The pause is a second longer than the usual whole number of minutes. Otherwise a time
         // that is rounded to the minute would move by exactly the pause, and look like a plain
         // reading.
         let pause = (max_delay / SECOND + 1) * SECOND;
+        let mut first_late = 0;
         while !self.time.measures_time || path.iter().any(|id| self.has_unknown_timer(*id)) {
             let trial = Trial {
                 path,
                 compares_values: !self.time.measures_time,
                 has_slow_replies: true,
             };
-            let is_late = |id: &&NodeId| self.admits_pause(**id);
-            let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
+            let is_late = |at: &usize| self.admits_pause(path[*at]);
+            let shift = |at: usize| pause * (first_late..=at).filter(is_late).count() as i64;
             let shifts = Vec::from_iter((0..path.len()).map(shift));
             let (departure, actions) = self.repeat_late(server, trial, |at| shifts[at]);
             let has_learned = match departure {
@@ -339,11 +361,23 @@ impl Recording {
                     }
                     return;
                 }
+                // The recorded wait has ended just before a known timer, such as a heartbeat, and the
+                // earlier pauses have moved that timer into the wait. This says nothing about the
+                // other timers, so leave out the pauses that have already been tested.
+                Departure::Timeout(at)
+                    if first_late < first_untested
+                        && self.silence(path[at]).is_some()
+                        && self.time.timeouts.contains(&self.wait_before(path[at])) =>
+                {
+                    first_late = first_untested;
+                    true
+                }
                 Departure::Timeout(at) => self.learn_timeout(path[at]),
                 Departure::GivesUp(at, last_silent_timer)
                     if self.goes_on_if_only_late_at(server, trial, &shifts[..=at])
-                        || last_silent_timer
-                            .is_some_and(|wait| self.notices_wait(server, trial, at, wait)) =>
+                        || last_silent_timer.is_some_and(|wait| {
+                            self.notices_silent_timers(server, trial, at, wait)
+                        }) =>
                 {
                     self.learn_timeout(path[at])
                 }
@@ -378,8 +412,8 @@ impl Recording {
 
     /// Returns whether a timer without a visible effect has changed a value that a late run has sent,
     /// as a timeout does that turns the status `ok` into `late`. That run has been delayed by `shifts`
-    /// and has performed `actions`. Its values cannot be compared with the recorded ones, since the
-    /// pauses change them too. So they are compared with those of a run that has the same pauses, but
+    /// and has performed `actions`. If its values differ from the recorded ones, the pauses alone may
+    /// have changed them. So they are then compared with those of a run that has the same pauses, but
     /// in which no timer fires during a pause.
     fn do_timers_change_values(
         &self,
@@ -388,25 +422,41 @@ impl Recording {
         shifts: &[i64],
         actions: &[u64],
     ) -> bool {
+        let actions_at = |id: &NodeId| effects(&self.recorded(*id).behavior, true);
+        let recorded = Vec::from_iter(trial.path.iter().flat_map(actions_at));
         let trial = Trial {
             has_slow_replies: false,
             ..trial
         };
-        self.repeat_late(server, trial, |at| shifts[at]).1 != actions
+        !recorded.starts_with(actions)
+            && self.repeat_late(server, trial, |at| shifts[at]).1 != actions
     }
 
     /// Tests a program that fails on a timeout if the reply of the step with the index `late` is very
-    /// slow. Returns whether it already behaves differently if that reply takes `wait` microseconds,
-    /// in which only timers without a visible effect expire.
-    fn notices_wait(
-        &self,
+    /// slow. Returns whether its timers already change its behavior if that reply takes `wait`
+    /// microseconds, in which only timers without a visible effect expire.
+    ///
+    /// The wait can also change a value without any timer, such as the end of a lease that is rounded
+    /// to seconds. The function then records that the program measures time, and returns false.
+    fn notices_silent_timers(
+        &mut self,
         server: &mut dyn Engine,
-        trial: Trial<'_>,
+        mut trial: Trial<'_>,
         late: usize,
         wait: i64,
     ) -> bool {
-        let departure = self.departure(server, trial, |at| if at < late { 0 } else { wait });
-        !matches!(departure, Departure::None | Departure::GivesUp(..))
+        let shift = |at: usize| if at < late { 0 } else { wait };
+        let is_alike = |departure| matches!(departure, Departure::None | Departure::GivesUp(..));
+        if trial.compares_values && is_alike(self.departure(server, trial, shift)) {
+            return false;
+        }
+        trial.compares_values = false;
+        let shifts = Vec::from_iter((0..trial.path.len()).map(shift));
+        let (departure, actions) = self.repeat_late(server, trial, shift);
+        let notices =
+            !is_alike(departure) || self.do_timers_change_values(server, trial, &shifts, &actions);
+        self.time.measures_time |= !notices;
+        notices
     }
 
     /// Records that a timer makes the program act while it waits for the input of a node. If that
@@ -602,7 +652,10 @@ impl Recording {
         if self.time.bisection_runs > BISECTION_RUNS_MAX || self.limits.must_stop() {
             return None;
         }
-        let change = (seconds * SECOND - SECOND / 2).max(0) - self.lateness(trial.path[late]);
+        // The search counts a limit from the start of the pause, which includes its silent timers.
+        let id = trial.path[late];
+        let silence = self.silence_before(id).unwrap_or(0);
+        let change = (seconds * SECOND - SECOND / 2 - silence).max(0) - self.lateness(id);
         Some(self.departure(server, trial, |at| if at < late { 0 } else { change }))
     }
 
