@@ -44,3 +44,26 @@ def test_the_first_statement_of_a_program_can_arrive_after_its_own_deadline(rowl
     rowlock.setup("CREATE TABLE lease AS SELECT NULL::timestamptz AS until, false AS is_lost")
     rowlock.process(take_lease).allow_no_contention().faults("delay=1")
     rowlock.never("lost", "SELECT 1 FROM lease WHERE is_lost").assert_violated("lost")
+
+
+def work_under_lease():
+    """Sends a statement that counts as slow after 0.5 s, and gives up if no reply is there after 1 s."""
+    with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
+        db.execute("UPDATE lease SET until = now() + interval '2 seconds'")
+        db.pgconn.send_query(b"UPDATE lease SET is_lost = until < now()")
+        is_slow = not select.select([db], [], [], 0.5)[0]
+        if is_slow and not select.select([db], [], [], 0.5)[0]:
+            os._exit(1)
+        while db.pgconn.get_result():
+            pass
+        if is_slow:
+            db.execute("UPDATE lease SET is_slow = true")
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_confirms_a_pause_between_a_silent_timeout_and_a_fatal_one(rowlock):
+    rowlock.setup("CREATE TABLE lease (until timestamptz, is_lost bool, is_slow bool)")
+    rowlock.setup("INSERT INTO lease DEFAULT VALUES")
+    rowlock.process(work_under_lease).allow_no_contention().delays(1).confirm()
+    rowlock.never("lost", "SELECT 1 FROM lease WHERE is_lost AND is_slow")
+    assert rowlock.assert_violated("lost").confirmation == "confirmed"

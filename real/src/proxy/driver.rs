@@ -55,11 +55,23 @@ pub(crate) enum Input {
     Stop,
     /// Expires virtual timers until the program acts.
     Wake,
-    /// Expires the virtual timers that are due by now, unless the program acts first.
-    DueTimers,
+    /// Expires the virtual timers that are due, unless the program acts first.
+    DueTimers(DueTimers),
     /// Sends nothing, and only waits for whatever the program does next. The first input of a
     /// program is always `Wait`.
     Wait,
+}
+
+/// The timers that expire while a program waits for a reply, according to a schedule of the simulator.
+/// Such a schedule has an event for the first timer of the wait. If a slow reply outlasts all timers
+/// without a visible effect, it has a second event for the last of those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DueTimers {
+    /// All timers that are due when the reply arrives.
+    All,
+    /// Only the timers that are due by this time since the start of the program. The program is paused
+    /// from then on, so it finds the reply together with any later timer, such as a fatal timeout.
+    Until(Duration),
 }
 
 /// The actions of a program between an input and the next time that it is idle.
@@ -336,9 +348,9 @@ pub(crate) struct ProgramDriver {
     pub(crate) elapsed: Duration,
     /// How long the program's timers are followed while they have no visible effect.
     pub(crate) horizon: Duration,
-    /// Whether the schedule has let a timer of the program expire during its wait for a reply. The
-    /// timers that are due then expire before the reply arrives, instead of together with it.
-    pub(crate) has_due_timers: bool,
+    /// The timers that the schedule has let expire during the program's wait for a reply. They expire
+    /// before the reply arrives, instead of together with it.
+    pub(crate) due_timers: Option<DueTimers>,
     pub(crate) instance: Option<Instance>,
     /// The index of the program's current node in the trie of recorded reactions. It is `None` if
     /// the reactions are no longer recorded or reused in this run.
@@ -396,7 +408,7 @@ impl ProgramDriver {
             is_late: false,
             elapsed: Duration::ZERO,
             horizon: horizon(Duration::ZERO),
-            has_due_timers: false,
+            due_timers: None,
             instance: None,
             node: root,
             skipped: Vec::new(),
@@ -410,6 +422,14 @@ impl ProgramDriver {
     /// fires them.
     pub(crate) fn has_virtual_time(&self) -> bool {
         self.environment.is_some_and(|e| e.has_virtual_time)
+    }
+
+    /// Records that the schedule lets a timer of the program expire now, without a visible effect.
+    pub(crate) fn note_silent_timer(&mut self) {
+        self.due_timers = Some(match self.due_timers {
+            None => DueTimers::All,
+            Some(_) => DueTimers::Until(self.elapsed),
+        });
     }
 
     /// Passes an input to the program and returns its reaction.

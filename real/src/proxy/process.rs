@@ -449,10 +449,10 @@ impl Execution<'_> {
     ) -> Result<bool, Halt> {
         let driver = self.members[process].driver_mut();
         if input != Input::Wait
-            && driver.is_some_and(|driver| std::mem::take(&mut driver.has_due_timers))
+            && let Some(timers) = driver.and_then(|driver| driver.due_timers.take())
             && input != Input::Wake
         {
-            self.feed(process, Input::DueTimers, false)?;
+            self.feed(process, Input::DueTimers(timers), false)?;
         }
         let has_outstanding = self.awaits_server(process);
         let was_stopped = !self.stops(process).is_empty();
@@ -490,7 +490,7 @@ impl Execution<'_> {
             // The timers that are due precede a reply that is already on its way.
             is_told: !has_outstanding
                 && !self.policy.withholds_idle_signal
-                && input != Input::DueTimers,
+                && !matches!(input, Input::DueTimers(_)),
             skips_sleeps: self.file.is_some() && is_patient && !self.policy.controls_timers,
             patience,
         };

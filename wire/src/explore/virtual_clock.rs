@@ -6,9 +6,6 @@
 //! by exact ones (see `symbols`).
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
-
-use rowlock_model::program::TIME_GRID;
 
 use super::tokens::SECOND;
 
@@ -22,22 +19,6 @@ const MILLISECOND: i64 = 1_000;
 /// constants. And no round time lies between them, so that a deadline has passed for both runs or
 /// for neither.
 pub(super) const LEADS: [i64; 2] = [13_100, 14_137];
-
-/// The microseconds that are added to the length of a sleep before it is rounded down. A sleep that
-/// is slightly shorter than a round duration, such as 999.99 ms, then gives the same result as one
-/// that is slightly longer.
-const ROUNDING_MARGIN: i64 = 3_000;
-
-/// Rounds the length of a sleep to a multiple of `TIME_GRID`, in microseconds.
-pub(super) fn coarse_duration(duration: Duration) -> i64 {
-    (duration.as_micros() as i64 + ROUNDING_MARGIN) / TIME_GRID * TIME_GRID
-}
-
-/// Returns the longest sleep that [`coarse_duration`] rounds to `micros`, a multiple of `TIME_GRID`.
-pub(super) fn longest_duration(micros: i64) -> Duration {
-    let longest = micros.max(0) + TIME_GRID - ROUNDING_MARGIN - 1;
-    Duration::from_micros(longest.unsigned_abs())
-}
 
 /// The wall clock of one run.
 #[derive(Debug)]
@@ -110,6 +91,8 @@ impl VirtualClock {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::program::TIME_GRID;
+
     use super::*;
 
     #[test]
@@ -122,11 +105,5 @@ mod tests {
         };
         let readings = [0, 0, 0, TIME_GRID].map(&mut read_at);
         assert_eq!(readings, [100, 1_100, 2_100, TIME_GRID + 100]);
-    }
-
-    #[test]
-    fn nearly_round_sleeps_are_rounded_alike() {
-        let rounded = [999_990, 1_000_000, 1_001_001].map(Duration::from_micros);
-        assert_eq!(rounded.map(coarse_duration), [1_000_000; 3]);
     }
 }

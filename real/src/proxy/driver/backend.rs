@@ -9,7 +9,7 @@ use rowlock_program::driver::{self, Backend, Driven, Idling, Pace, RESPONSE_PATI
 use rowlock_program::{Activity, Call, ConnectionId, Instance, Program, WireProtocol};
 use rowlock_scenarios::report::Report;
 
-use super::{Edge, Input, ProgramDriver, Reaction, WhenIdle};
+use super::{DueTimers, Edge, Input, ProgramDriver, Reaction, WhenIdle};
 use crate::halt::{Halt, Interrupt, check_interrupt};
 
 /// The maximum time that a program may compute without becoming idle.
@@ -211,7 +211,7 @@ impl ProgramDriver {
             // by one, as they do on the simulator.
             Input::Wake => self.elapsed.saturating_sub(GRID),
             // Each of the timers moves the clock to its own time.
-            Input::DueTimers => Duration::ZERO,
+            Input::DueTimers(_) => Duration::ZERO,
             _ => self.elapsed,
         });
         match input {
@@ -220,10 +220,14 @@ impl ProgramDriver {
             Input::Proceed(thread) => instance.give(driver::Input::Proceed(*thread)),
             Input::Request(title) => instance.give(driver::Input::Request(title)),
             Input::Stop => instance.give(driver::Input::Stop),
-            Input::Wake | Input::DueTimers | Input::Wait => {}
+            Input::Wake | Input::DueTimers(_) | Input::Wait => {}
         }
         let sleep_limit = match input {
-            Input::DueTimers => Some(SleepLimit::Until(self.elapsed + GRID)),
+            Input::DueTimers(DueTimers::All) => Some(SleepLimit::Until(self.elapsed + GRID)),
+            // Round as the simulator does, since a timer with an effect may be due only 10 ms later.
+            Input::DueTimers(DueTimers::Until(end)) => {
+                Some(SleepLimit::Until(*end + driver::longest_duration(0)))
+            }
             _ => (*input == Input::Wake || when_idle.skips_sleeps)
                 .then_some(SleepLimit::Horizon(self.horizon)),
         };

@@ -878,7 +878,7 @@ impl Follower<'_, '_> {
             None if is_wake(event) => drop(self.run.wake(process)?),
             None if event.statement.is_none() && event.step.as_deref() == Some(TIMER_STEP) => {
                 if let Some(driver) = self.run.members[process].driver_mut() {
-                    driver.has_due_timers = true;
+                    driver.note_silent_timer();
                 }
             }
             _ => return Ok(false),

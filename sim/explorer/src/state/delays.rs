@@ -154,7 +154,9 @@ impl GlobalState {
     }
 
     /// Returns whether the last silent timer during a slow reply can fire now. The clock has stopped
-    /// here only so that the reply can follow that timer, so the reply must wait for it.
+    /// here only so that the reply can follow that timer, so the reply must wait for it. So must the
+    /// clock: the program gets that timer before a later reply in any case, so passing over it would
+    /// only repeat the same runs with a schedule that omits the timer.
     fn is_last_silent_timer_due(&self, process: usize) -> bool {
         self.wake_of(process).is_some_and(|(_, wake)| {
             wake.kind == TimerKind::LastSilent
@@ -307,6 +309,9 @@ impl GlobalState {
     }
 
     fn affordable_advance(&mut self, pausing: &[usize]) -> Option<Choice> {
+        if (0..self.state.processes.len()).any(|process| self.is_last_silent_timer_due(process)) {
+            return None;
+        }
         let cost = self.cost_of_pausing(pausing);
         if cost > self.state.budget.delays && self.findings.has_more_delays {
             return None;

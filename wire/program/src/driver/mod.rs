@@ -16,7 +16,9 @@ mod timers;
 use std::fmt::Debug;
 use std::time::Duration;
 
-pub use self::timers::{Pace, Sleep, SleepEnd, SleepLimit, horizon, sleep};
+pub use self::timers::{
+    Pace, Sleep, SleepEnd, SleepLimit, coarse_duration, horizon, longest_duration, sleep,
+};
 use crate::{Activity, Call, CallResponse, ConnectionId, Instance, ProgramError, ServerState};
 
 /// How long a program that has contacted an external service must be idle before Rowlock assumes

@@ -8,6 +8,8 @@
 
 use std::time::Duration;
 
+use rowlock_model::program::TIME_GRID;
+
 use super::{Backend, Input, settle};
 
 /// The lengths of the jumps. A jump ends at a multiple of its length, counted from the start of the
@@ -27,6 +29,22 @@ const JUMPS: [Duration; 9] = [
 
 /// The least time for which the timers of a program are followed in search of one that makes it act.
 const SHORTEST_HORIZON: Duration = Duration::from_secs(3_600);
+
+/// The microseconds that are added to the length of a sleep before it is rounded down. A sleep that
+/// is slightly shorter than a round duration, such as 999.99 ms, then gives the same result as one
+/// that is slightly longer.
+const ROUNDING_MARGIN: i64 = 3_000;
+
+/// Rounds the length of a sleep to a multiple of `TIME_GRID`, in microseconds.
+pub fn coarse_duration(duration: Duration) -> i64 {
+    (duration.as_micros() as i64 + ROUNDING_MARGIN) / TIME_GRID * TIME_GRID
+}
+
+/// Returns the longest sleep that [`coarse_duration`] rounds to `micros`, a multiple of `TIME_GRID`.
+pub fn longest_duration(micros: i64) -> Duration {
+    let longest = micros.max(0) + TIME_GRID - ROUNDING_MARGIN - 1;
+    Duration::from_micros(longest.unsigned_abs())
+}
 
 /// Determines how soon the jumps of the clock grow, which trades the punctuality of timers for speed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,5 +210,16 @@ pub fn sleep<B: Backend>(
             return Ok(sleep);
         }
         sleep.silent_timers.push(expiry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearly_round_sleeps_are_rounded_alike() {
+        let rounded = [999_990, 1_000_000, 1_001_001].map(Duration::from_micros);
+        assert_eq!(rounded.map(coarse_duration), [1_000_000; 3]);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use rowlock_engine::database::{Engine, Progress, Response};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_program::driver::SleepEnd;
+use rowlock_program::driver::{SleepEnd, coarse_duration};
 
 use super::alignment::{Alignment, Condition};
 use super::seed_comparison::bind_symbols;
@@ -14,7 +14,6 @@ use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording, Step};
 use crate::explore::run::{Behavior, Run, Waking, last_silent_timer};
 use crate::explore::stop::Stop;
-use crate::explore::virtual_clock::coarse_duration;
 
 /// The maximum number of requests or timers that only maintain connections, such as pings, in one
 /// step of a run that repeats a recorded history with long pauses. Beyond it, the run counts as

@@ -4,13 +4,12 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::limits::now;
 use rowlock_program::driver::{
-    self, Backend, Driven, Idling, Pace, Reaction, Sleep, SleepEnd, SleepLimit,
+    self, Backend, Driven, Idling, Pace, Reaction, Sleep, SleepEnd, SleepLimit, coarse_duration,
 };
 use rowlock_program::{Denial, Instance};
 
 use super::{Run, WhenIdle, has_failed};
 use crate::explore::stop::{ProgramLimits, Stop};
-use crate::explore::virtual_clock::coarse_duration;
 
 /// The multiple of its timeout for which a program may compute without a request, for example to
 /// start on a busy machine.

@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
-use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, Sleep, SleepEnd, SleepLimit, horizon};
+use rowlock_program::driver::{
+    Pace, RESPONSE_PATIENCE, Sleep, SleepEnd, SleepLimit, coarse_duration, horizon,
+    longest_duration,
+};
 use rowlock_program::{Instance, Supervisor};
 
 use super::{Behavior, Run};
 use crate::explore::stop::{ProgramLimits, Stop};
-use crate::explore::virtual_clock::{coarse_duration, longest_duration};
 
 /// How a sleep of a program ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
