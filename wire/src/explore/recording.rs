@@ -177,7 +177,7 @@ pub(super) struct Reading {
 /// Each history is recorded with two runs, which must agree apart from generated UUIDs and
 /// timestamps. If they do not, they are repeated with the next variant, which makes their seeds or
 /// clocks equal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Sharing {
     /// The history applies to all instances. The two runs that recorded it had different random
     /// seeds and clocks, and still agreed.

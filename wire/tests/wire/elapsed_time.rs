@@ -123,3 +123,27 @@ fn a_program_that_notices_the_end_of_its_lease_gets_no_false_alarm() {
     let start = || worker(|seen| seen.has_expired && seen.between(0, 1) < 30);
     assert_eq!(verdict_of(&[start]), Verdict::Holds);
 }
+
+#[test]
+fn histories_that_branch_after_a_deadline_share_the_runs_that_stay_below_it() {
+    let start: fn() -> Box<dyn Driven> = || {
+        Scripted::start(|program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("work", STATEMENTS[3]),
+            Event::Reply("work") if program.read_monotonic_clock().as_secs() >= 30 => {
+                program.send("check", STATEMENTS[2]);
+            }
+            Event::Reply("check") if program.reply_contains("contended") => {
+                program.send("repair", STATEMENTS[4]);
+            }
+            _ => program.exit(Exit::Success),
+        })
+    };
+    let bounds = Bounds {
+        delays: Some(1),
+        ..Bounds::default()
+    };
+    let exploration = search_after(SETUP, &[start, competitor].map(Program::in_memory), bounds);
+    assert_eq!(exploration.verdict, Verdict::Holds);
+    assert_eq!(exploration.counts.program_runs, 36);
+}

@@ -7,7 +7,7 @@
 //! upkeep of its connections, the search need not explore pauses there.
 
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use rowlock_engine::database::Engine;
 use rowlock_engine::protocol::ClientRequest;
@@ -86,6 +86,20 @@ pub(in crate::explore) struct TimeFindings {
     /// of its actions in every step.
     varied: HashSet<Vec<Vec<u64>>>,
     bisection_runs: usize,
+    /// The differences that the bisections of the current examination have found, each under the node
+    /// at which its run has ended. A history that branches off after that node would repeat the same run.
+    departures: HashMap<(Sample, NodeId), Departure>,
+}
+
+/// The parameters of one run of a bisection, apart from the inputs that follow its pause.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Sample {
+    /// The node whose input ends the pause.
+    late: NodeId,
+    seconds: i64,
+    compares_values: bool,
+    /// Determines the random seed and the clock of the run.
+    sharing: Sharing,
 }
 
 /// The first way in which a late run, which repeats a recorded history with pauses, differs from
@@ -190,7 +204,9 @@ impl Recording {
         {
             self.delay_every_input(server, &path, first_untested, max_delay);
         }
-        if self.time.measures_time && !work::is_exhausted() {
+        if self.time.measures_time {
+            // A newly found timeout can change how a difference is classified.
+            self.time.departures.clear();
             for (path, late) in self.paused_histories() {
                 self.time.has_more |= self.vary(server, &path, late, max_delay / SECOND).is_none();
             }
@@ -648,15 +664,30 @@ impl Recording {
         late: usize,
         seconds: i64,
     ) -> Option<Departure> {
+        let id = trial.path[late];
+        let sample = Sample {
+            late: id,
+            seconds,
+            compares_values: trial.compares_values,
+            sharing: self.nodes[*trial.path.last()?].sharing,
+        };
+        let known = |end: &NodeId| self.time.departures.get(&(sample, *end));
+        if let Some(departure) = trial.path.iter().find_map(known) {
+            return Some(departure.clone());
+        }
         self.time.bisection_runs += 1;
         if self.time.bisection_runs > BISECTION_RUNS_MAX || self.limits.must_stop() {
             return None;
         }
         // The search counts a limit from the start of the pause, which includes its silent timers.
-        let id = trial.path[late];
         let silence = self.silence_before(id).unwrap_or(0);
         let change = (seconds * SECOND - SECOND / 2 - silence).max(0) - self.lateness(id);
-        Some(self.departure(server, trial, |at| if at < late { 0 } else { change }))
+        let departure = self.departure(server, trial, |at| if at < late { 0 } else { change });
+        if let Departure::At(at, _) = departure {
+            let key = (sample, trial.path[at]);
+            self.time.departures.insert(key, departure.clone());
+        }
+        Some(departure)
     }
 
     /// Finds the pause lengths at which the program's behavior changes, by bisecting the pause
