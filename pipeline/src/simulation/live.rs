@@ -239,6 +239,8 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
     for step in &case.setup_steps {
         let command = match step {
             SetupStep::Program(command) => command,
+            // Episodes add their jobs themselves, so their case has no such step.
+            SetupStep::Producer { .. } => return None,
             SetupStep::Script(script) => {
                 setup::run(&mut db, &script.text, &[script.text.to_string()]).ok()?;
                 continue;
@@ -254,7 +256,7 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
 
 /// Returns the restrictions for the programs that set up the database or add a job, which say
 /// whether they may use the network.
-fn setup_supervision(case: &Case) -> Supervision {
+pub(super) fn setup_supervision(case: &Case) -> Supervision {
     Supervision {
         allow_network: case.setup_allows_network(),
     }

@@ -15,10 +15,12 @@ use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Scenario};
+use rowlock_wire::explore::live::add_first_job;
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
 use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error};
+use super::live::setup_supervision;
 use super::{CaseOutcome, ExploreOptions, check_on};
 use crate::database::simulator;
 use crate::fixes::advice_on_failed_lock;
@@ -157,6 +159,8 @@ pub(crate) fn load(
                 result.map(|of_command| readings.extend(of_command))
             }
             SetupStep::Script(script) => run_setup_script(path, script, &mut db),
+            // This step is the last, and runs below because it needs the simulated clock.
+            SetupStep::Producer { .. } => Ok(()),
         };
         result.map_err(|outcome| Box::new(Rejected::Setup.with(*outcome)))?;
     }
@@ -169,6 +173,21 @@ pub(crate) fn load(
         return Err(Box::new(outcome.into()));
     };
     server.start_clock(start.micros());
+    if let Some(SetupStep::Producer { launch, has_stdin }) = case.setup_steps.last() {
+        let mut program = Program::from(launch).using(&case.setup_services());
+        if *has_stdin {
+            program = program.with_stdin();
+        }
+        if add_first_job(&mut db, program, setup_supervision(case), &options.programs).is_none() {
+            // The episodes that follow run the producer too, and explain its failure.
+            let message = "the program that adds jobs has not added job 1";
+            let outcome = CaseOutcome::Invalid(Diagnostic::file(path, message));
+            return Err(Box::new(Rejected::Setup.with(outcome)));
+        }
+        start = start.after(db.now_micros());
+        db.set_now_micros(start.micros());
+    }
+    let server = db.protocol().expect("its clock has been started");
     let specs = clients(case, options).map(|client| client.into_process(server, seeds));
     let specs = specs.collect();
     Ok((db, (start, specs)))

@@ -14,6 +14,7 @@ use super::execution::Execution;
 use super::others::Others;
 use super::recording::{Entry, Recording, now_micros};
 use super::restore::SavedRows;
+use super::setup::Producer;
 use super::warm::WarmServers;
 use super::{Halt, Interrupt, ProxyError, Totals};
 use crate::client::DbSession;
@@ -186,7 +187,11 @@ impl Database {
         for step in &case.setup_steps {
             match step {
                 SetupStep::Program(command) => {
-                    Execution::run_setup_command(self, command, case, interrupt)?;
+                    Execution::run_setup_command(self, command, None, case, interrupt)?;
+                }
+                SetupStep::Producer { launch, has_stdin } => {
+                    let producer = Some(Producer::new(*has_stdin));
+                    Execution::run_setup_command(self, launch, producer, case, interrupt)?;
                 }
                 SetupStep::Script(script) => {
                     let start = now_micros();

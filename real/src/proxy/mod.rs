@@ -30,6 +30,7 @@ pub(crate) mod request;
 pub(crate) mod restore;
 pub(crate) mod rewriting;
 pub(crate) mod settings;
+mod setup;
 pub(crate) mod sqlite;
 mod stacks;
 pub(crate) mod swap;

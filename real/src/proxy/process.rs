@@ -9,28 +9,25 @@ use rowlock_mysql_packets::Login;
 use rowlock_program::driver::horizon;
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Event, Launch, Step, StepAction, default_isolation};
+use rowlock_scenarios::scenario::{Body, Event, Step, StepAction, default_isolation};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::connection::{Connection, Running};
 use super::database::Database;
 use super::driver::{Input, ProgramDriver, Reaction, Reuse, WhenIdle};
-use super::execution::{Execution, Observation, Policy, Startup};
+use super::execution::{Execution, Observation, Startup};
 use super::http::Server;
 use super::mysql::script_request;
 use super::recording::now_micros;
 use super::reports::Reports;
 use super::request::Incoming;
-use super::{Halt, Interrupt, ProxyError, check_interrupt};
+use super::{Halt, ProxyError, check_interrupt};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Reader};
 
 /// The maximum time to wait for a request from an idle program that has run `LISTEN`. It is short,
 /// because the program may be waiting for a notification from another process.
 const LISTENER_PATIENCE: Duration = Duration::from_millis(250);
-
-/// The maximum time that the setup command may be idle.
-const SETUP_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
@@ -344,60 +341,6 @@ impl Execution<'_> {
             self.advance_script(process)?;
         }
         self.settle()
-    }
-
-    /// Runs a setup command to its end, releasing each request as it arrives.
-    pub(crate) fn run_setup_command(
-        database: &Database,
-        command: &Launch,
-        case: &Case,
-        interrupt: Interrupt<'_>,
-    ) -> Result<(), Halt> {
-        let mut run = Execution::new(database, Policy::default(), interrupt)?;
-        let label: Arc<str> = "the setup command".into();
-        let mut program = Program::from(command)
-            .using(&case.setup_services())
-            .speaking(database.dbms.info().protocol);
-        let mut files = Files::real();
-        if let Some(file) = &mut run.file {
-            // With the real files, a command such as `manage.py migrate` would change the user's own database.
-            files = file.dbms.setup_files();
-            program = file.attach(program, 0, &files)?;
-        }
-        let mut driver = ProgramDriver::new(Arc::clone(&label), program, None);
-        driver.allows_network = case.setup_allows_network();
-        driver.is_setup = true;
-        driver.files = files;
-        run.members.push(Member::unchecked(label, driver, database));
-        run.settle()?;
-        loop {
-            if let Some(at) = run.connections.iter().position(|c| c.held.is_some()) {
-                run.release(at)?;
-            } else if let Some(at) = run.connections.iter().position(|c| c.awaits_close) {
-                run.disconnect(at)?;
-            } else if run.is_finished() {
-                break;
-            } else if !run.await_activity(SETUP_PATIENCE)? {
-                let seconds = SETUP_PATIENCE.as_secs();
-                let reason = format!(
-                    "the setup command did nothing for {seconds} s and did not exit; make sure \
-                     that it does not wait for input or keep running as a server"
-                );
-                return Err(Halt::Limit(reason));
-            }
-        }
-        if let Some(file) = &run.file {
-            file.check_file(false)?;
-            file.save_template()?;
-        }
-        for observation in std::mem::take(&mut run.observations) {
-            if let Observation::Failed(_, reason) = observation {
-                let output: String = run.outputs()?.into_iter().map(|(_, text)| text).collect();
-                let message = format!("{} failed: {reason}\n{output}", command.name_in_setup());
-                return Err(Halt::invalid(message.trim_end()));
-            }
-        }
-        Ok(())
     }
 
     /// Returns the label of each program that has printed something, with its output.

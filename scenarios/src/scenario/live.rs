@@ -69,14 +69,13 @@ impl Case {
                 case.setup = Some(Setup::inline(source, job));
             }
             Enqueue::Command(mut line) => {
-                let words = line
-                    .argv
-                    .iter()
-                    .map(|word| word.replace(JOB_PLACEHOLDER, "1"));
-                let shell = ["sh", "-c", "echo 1 | \"$@\"", "sh"].map(str::to_owned);
-                line.argv = shell.into_iter().chain(words).collect();
+                let has_stdin = !line.argv.iter().any(|word| word.contains(JOB_PLACEHOLDER));
+                for word in &mut line.argv {
+                    *word = word.replace(JOB_PLACEHOLDER, "1");
+                }
+                let launch = Launch::Command(line);
                 case.setup_steps
-                    .push(SetupStep::Program(Launch::Command(line)));
+                    .push(SetupStep::Producer { launch, has_stdin });
             }
         }
         case

@@ -20,6 +20,15 @@ const SETUP_BYTES_MAX: usize = 256 << 20;
 pub enum SetupStep {
     /// A program, such as an application's migrations.
     Program(Launch),
+    /// The program that adds job 1 to a queue. It need not exit: the step also ends once the program has
+    /// read the job's number and committed the job.
+    Producer {
+        /// How to start the program.
+        launch: Launch,
+        /// Whether the program gets the number as a line on its standard input. Otherwise the number
+        /// is in its arguments.
+        has_stdin: bool,
+    },
     /// A script that a later program depends on.
     Script(Setup),
 }
@@ -28,7 +37,7 @@ impl SetupStep {
     /// Returns how to start the step, if it is a program.
     pub fn program(&self) -> Option<&Launch> {
         match self {
-            SetupStep::Program(launch) => Some(launch),
+            SetupStep::Program(launch) | SetupStep::Producer { launch, .. } => Some(launch),
             SetupStep::Script(_) => None,
         }
     }
@@ -36,7 +45,7 @@ impl SetupStep {
     /// Returns the SQL of the step, if it is a script.
     pub fn script(&self) -> Option<&Setup> {
         match self {
-            SetupStep::Program(_) => None,
+            SetupStep::Program(_) | SetupStep::Producer { .. } => None,
             SetupStep::Script(script) => Some(script),
         }
     }

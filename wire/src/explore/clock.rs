@@ -71,6 +71,16 @@ impl StartTime {
         }
     }
 
+    /// Returns the first start time after `micros`, the time at which a program of the setup has left
+    /// the simulated clock.
+    #[must_use]
+    pub fn after(self, micros: i64) -> StartTime {
+        StartTime {
+            micros: start_of_second(micros) + SECOND,
+            ..self
+        }
+    }
+
     /// Returns the time in microseconds since 1970-01-01 UTC.
     pub fn micros(&self) -> i64 {
         self.micros

@@ -28,7 +28,7 @@ use rowlock_model::note::Note;
 use rowlock_program::Program;
 
 use self::history::Histories;
-pub use self::setup::{run_setup, start_micros};
+pub use self::setup::{add_first_job, run_setup, start_micros};
 use super::client::{Client, UNNOTICED_LOSS};
 use super::playback::Transcript;
 use crate::{Greeting, Pings};

@@ -13,6 +13,8 @@ use rowlock_model::program::{START_FRACTION, Supervision};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_program::{Exit, Files, Program};
 
+use super::commits::Transaction;
+use super::producer::Producer;
 use crate::explore::clock::real_time_micros;
 use crate::explore::run::{Run, Source};
 use crate::explore::stop::ProgramLimits;
@@ -45,6 +47,28 @@ pub fn run_setup(
     supervision: Supervision,
     limits: &ProgramLimits,
 ) -> Option<()> {
+    run_alone(db, program, None, supervision, limits)
+}
+
+/// Like [`run_setup`] for a producer, the program that adds jobs to a queue. Asks it for job 1, and ends
+/// it once it has added that job. Also returns `None` if it exits without having committed a job.
+pub fn add_first_job(
+    db: &mut BoxedEngine,
+    program: Program,
+    supervision: Supervision,
+    limits: &ProgramLimits,
+) -> Option<()> {
+    let producer = Producer::new(1, program.has_stdin());
+    run_alone(db, program, Some(producer), supervision, limits)
+}
+
+fn run_alone(
+    db: &mut BoxedEngine,
+    program: Program,
+    mut producer: Option<Producer>,
+    supervision: Supervision,
+    limits: &ProgramLimits,
+) -> Option<()> {
     let greeting = Greeting::anonymous(server(db));
     let program = program.speaking(protocol_of(greeting.dialect));
     rowlock_program::is_supervision_available().then_some(())?;
@@ -62,12 +86,14 @@ pub fn run_setup(
     let mut run = run.ok()?;
     let mut behavior = run.settle(limits).ok()?;
     let mut sessions = BTreeMap::new();
+    let mut transactions = BTreeMap::<_, Transaction>::new();
     let mut closed = Vec::new();
     let mut requests = VecDeque::new();
     let mut timers = 0;
     while behavior.exit.is_none() {
         for session in behavior.closed.iter().filter_map(|at| sessions.remove(at)) {
             db.terminate(session);
+            transactions.remove(&session);
             closed.push(session);
         }
         requests.extend(behavior.requests);
@@ -75,6 +101,16 @@ pub fn run_setup(
         // advance the server's clock past them.
         let now = db.now_micros() + i64::from(behavior.has_read_clock) * 1_000;
         db.set_now_micros(now);
+        if let Some(producer) = &mut producer {
+            if let Some(job) = producer.advance_stage(requests.is_empty(), run.has_unread_job()) {
+                run.request_job(job).ok()?;
+                behavior = run.settle(limits).ok()?;
+                continue;
+            }
+            if producer.next_job().is_some() {
+                break;
+            }
+        }
         let Some((at, request)) = requests.pop_front() else {
             timers += 1;
             let due = run.timer_due().filter(|_| timers <= TIMERS_MAX)?.max(now);
@@ -89,8 +125,8 @@ pub fn run_setup(
         };
         sessions.insert(at, session);
         server(db).attach(session);
-        let request = request.prepare(server(db));
-        let Progress::Done(response) = db.submit(session, &request) else {
+        let prepared = request.prepare(server(db));
+        let Progress::Done(response) = db.submit(session, &prepared) else {
             return None;
         };
         let error = response.error();
@@ -100,11 +136,17 @@ pub fn run_setup(
         let report = server(db).take_report(session);
         server(db).discard_history();
         run.set_time(db.now_micros());
-        run.reply(at, &ClientReply { response, report });
+        let reply = ClientReply { response, report };
+        if let Some(producer) = &mut producer {
+            let transaction = transactions.entry(session).or_default();
+            producer.record_outcome(transaction.record(&request, &reply, greeting.dialect));
+        }
+        run.reply(at, &reply);
         behavior = run.settle(limits).ok()?;
     }
     for session in sessions.into_values() {
         db.terminate(session);
     }
-    (behavior.exit == Some(Exit::Success)).then_some(())
+    let lacks_job = producer.is_some_and(|producer| producer.job_for_next_run().is_err());
+    (matches!(behavior.exit, None | Some(Exit::Success)) && !lacks_job).then_some(())
 }
