@@ -162,7 +162,7 @@ pub enum Orders {
     Partial,
     /// The search has covered all orders of statements until a worker had woken up this many times.
     UpToWakeups(u32),
-    /// The search has covered all orders until the workers stopped. In some of them a job was still
+    /// The search has covered all orders, some ending with an unfinished jobped. In some of them a job was still
     /// unfinished, and the search does not show whether restarted workers would finish it.
     UntilStopped,
     /// The search has covered all orders within its bounds.

@@ -52,7 +52,7 @@ fn coverage(row: &FaultRow) -> String {
             "all orders up to {}",
             pluralize(count.into(), "wake-up")
         )),
-        Orders::UntilStopped => Some("all orders until the workers stop".to_owned()),
+        Orders::UntilStopped => Some("all orders, some ending with an unfinished job".to_owned()),
         Orders::All => Some("all orders".to_owned()),
     });
     let episodes = pluralize(row.episodes, "episode");

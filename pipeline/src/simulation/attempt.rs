@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_engine::panics;
 use rowlock_explorer::OnProgress;
-use rowlock_model::verdict::{Exploration, SqlOwner, Verdict};
+use rowlock_model::verdict::{Exploration, SqlOwner};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::Seeds;
@@ -137,7 +137,7 @@ pub(crate) fn attempt(
         if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
             return CaseOutcome::Invalid(refusal).into();
         }
-        let mut result = stages::check(
+        stages::check(
             scenario,
             case,
             is_imported,
@@ -145,24 +145,8 @@ pub(crate) fn attempt(
             prepared,
             listener,
             on_progress,
-        );
-        if let Some(found) = result.found_mut()
-            && (options.programs.is_interrupted)()
-        {
-            withdraw_partial_pass(found);
-        }
-        result
+        )
     })
-}
-
-/// Makes an interrupted check incomplete if it would otherwise pass on the strength of its earlier
-/// stages. Its table and its findings are kept, and so is the verdict of a finished search.
-fn withdraw_partial_pass(found: &mut Exploration) {
-    if found.verdict_without_violations().is_clean_sample() {
-        let violations = found.take_violations();
-        found.verdict = Verdict::stopped("interrupted");
-        found.add_violations(violations);
-    }
 }
 
 /// Runs a search of `scenario`, and turns a panic into an internal error.
@@ -173,22 +157,4 @@ fn catch_panic(scenario: &Scenario, search: impl FnOnce() -> Attempt) -> Attempt
 
 pub(super) fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseOutcome {
     CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{IncompleteReason, Scope};
-
-    #[test]
-    fn only_a_finished_search_passes_after_an_interrupt() {
-        let interrupted = |verdict| {
-            let mut found = Exploration::new(verdict, Scope::default());
-            withdraw_partial_pass(&mut found);
-            found.verdict
-        };
-        let partial = Verdict::Incomplete(IncompleteReason::NoViolation(String::new()));
-        assert_eq!(interrupted(partial), Verdict::stopped("interrupted"));
-        assert_eq!(interrupted(Verdict::Holds), Verdict::Holds);
-    }
 }

@@ -1,13 +1,14 @@
 //! Combines the results of the searches and the episodes of a check of programs into the strongest
 //! claim that is true.
 
-use rowlock_model::fault::{FaultTable, Orders};
+use rowlock_model::fault::{FaultRow, FaultTable, Orders};
 use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::scope::counted;
 use rowlock_model::work::Budget;
 use rowlock_scenarios::Case;
 
 use super::CaseOutcome;
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Rejected};
 use super::by_fault::{ByFault, has_left_out, orders};
 use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
@@ -23,6 +24,8 @@ pub(super) struct Stages {
     /// The result of all episodes, if any have run.
     pub(super) episodes: Option<Attempt>,
     pub(super) budget: Budget,
+    /// What has stopped the check before its budget was spent, such as Ctrl-C or a time limit.
+    pub(super) interruption: Option<String>,
 }
 
 /// Returns whether a search has covered all orders, and no property is violated in any of them.
@@ -42,6 +45,7 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
         by_fault,
         mut episodes,
         budget,
+        interruption,
     } = stages;
     let mut table = fault_table::empty(&case.bounds, case.has_contract());
     table.add(by_fault.table);
@@ -50,9 +54,16 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
         table.add(std::mem::take(&mut found.faults));
         runs += found.counts.program_runs;
     }
-    let is_out_of_budget = search
-        .found()
-        .is_some_and(|found| has_left_out(found, LeftoverKind::Budget));
+    if case.live.enqueue.is_some() {
+        // Only episodes show whether a job that a search has left unfinished is lost.
+        let is_undecided = |row: &&mut FaultRow| row.episodes == 0 && row.orders != Orders::All;
+        for row in table.rows.iter_mut().filter(is_undecided) {
+            row.orders = Orders::Unsearched;
+        }
+    }
+    let is_out_of_budget = search.found().is_some_and(|found| {
+        has_left_out(found, LeftoverKind::Budget) && !has_stopped_at_violation(found)
+    });
     // A search continues after some findings, such as those for review.
     let passed = search
         .found_mut()
@@ -62,6 +73,7 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
     if let Some(earlier) = established.as_mut().filter(|_| is_out_of_budget) {
         findings.extend(earlier.take_violations());
     }
+    let seeds = established.as_ref().and_then(|earlier| earlier.scope.seeds);
     let unfinished = by_fault.pending.first().filter(|_| is_out_of_budget);
     let unfinished = unfinished.map(|bounds| match &*bounds.faults() {
         [] => format!("the {budget} has ended the search without a fault"),
@@ -86,6 +98,17 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
     };
     if let CaseOutcome::Done(found, notes) = &mut result.outcome {
         found.counts.program_runs = runs;
+        if let Some(reason) = interruption.filter(|_| found.verdict.is_clean_sample()) {
+            found.verdict = Verdict::stopped(reason);
+        }
+        if found.scope.live.is_some() {
+            found.scope.omissions.extend(seeds.map(|count| {
+                format!(
+                    "orders searched with {} per process",
+                    counted(count, "seed", "seeds")
+                )
+            }));
+        }
         add_table(found, table, case, budget);
         if let Some(reason) = unfinished.filter(|_| found.verdict.violation().is_none()) {
             let larger = budget
@@ -110,6 +133,10 @@ fn stronger(case: &Case, mut search: Attempt, mut episodes: Attempt) -> Attempt 
     }
     if episodes.found().is_some_and(has_stopped_at_violation) {
         return episodes;
+    }
+    // An error of the search stands, except that of a setup which cannot add the first job.
+    if search.found().is_none() && search.rejected != Rejected::Setup {
+        return search;
     }
     let have_passed = episodes
         .found()
@@ -177,5 +204,101 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
             .notes
             .extend(fault_table::advice_on_violations(&table, &case.bounds));
         found.faults = table;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::fault::FaultKind;
+    use rowlock_model::leftover::Leftover;
+    use rowlock_reports::Diagnostic;
+
+    use super::*;
+    use crate::Scope;
+    use crate::simulation::live::tests::{case, series, violated};
+
+    const QUEUE: &str = "enqueue = 'SELECT 1'\nhandled = '{n}'\nbounds.faults = 'delay'";
+
+    /// Returns the stages of a check whose search without a fault holds, and whose search with delays
+    /// has injected one and has ended with `verdict` and `leftover`.
+    fn searched(verdict: Verdict, leftover: Leftover) -> Stages {
+        let mut by_fault = ByFault::new(&Default::default(), true);
+        let [faultless, delayed] = [0, 1].map(|at| by_fault.pending[at].clone());
+        by_fault.record(
+            &faultless,
+            &mut Exploration::new(Verdict::Holds, Scope::default()),
+        );
+        let mut found = Exploration::new(verdict, Scope::default());
+        found.faults.row(Some(FaultKind::Delay)).orders = Orders::Partial;
+        found.add_leftovers([leftover]);
+        by_fault.record(&delayed, &mut found);
+        Stages {
+            search: CaseOutcome::Done(found, Vec::new()).into(),
+            by_fault,
+            episodes: None,
+            budget: Budget::default(),
+            interruption: None,
+        }
+    }
+
+    /// Adds episodes that have passed, of which `delayed` had a delay.
+    fn sampled(stages: Stages, delayed: u64) -> Stages {
+        let mut episodes = series(fault_table::pass(&FaultTable::default()));
+        let table = &mut episodes.found_mut().unwrap().faults;
+        table.row(None).episodes = 1;
+        table.row(Some(FaultKind::Delay)).episodes = delayed;
+        Stages {
+            episodes: Some(episodes),
+            ..stages
+        }
+    }
+
+    fn headline(keys: &str, stages: Stages) -> String {
+        conclude(&case(keys), stages).summary()
+    }
+
+    #[test]
+    fn a_search_that_the_budget_has_ended_never_holds_and_keeps_its_violation() {
+        let partial = searched(Verdict::Holds, Leftover::budget());
+        assert_eq!(
+            headline("", partial),
+            "no violation in the orders that were searched"
+        );
+        assert_eq!(
+            headline("", searched(violated(), Leftover::budget())),
+            "violated: failed"
+        );
+    }
+
+    #[test]
+    fn a_job_that_the_search_has_left_unfinished_needs_an_episode_with_that_fault() {
+        let unfinished = || searched(Verdict::Holds, Leftover::unfinished_job());
+        assert_eq!(
+            headline(QUEUE, sampled(unfinished(), 0)),
+            "incomplete: nothing was violated, but no run had a delay"
+        );
+        assert_eq!(
+            headline(QUEUE, sampled(unfinished(), 1)),
+            "no violation: with a delay, each job is handled once"
+        );
+    }
+
+    #[test]
+    fn only_a_finished_search_passes_after_an_interrupt() {
+        for (leftover, expected) in [
+            (Leftover::idle_stop(), "holds"),
+            (Leftover::budget(), "incomplete: 2 s"),
+        ] {
+            let mut stages = sampled(searched(Verdict::Holds, leftover), 1);
+            stages.interruption = Some("2 s".to_owned());
+            assert_eq!(headline("", stages), expected);
+        }
+    }
+
+    #[test]
+    fn episodes_do_not_hide_the_error_of_a_search() {
+        let mut stages = sampled(searched(Verdict::Holds, Leftover::budget()), 1);
+        stages.search = CaseOutcome::Unsupported(Diagnostic::file("test.toml", "MERGE")).into();
+        assert_eq!(headline("", stages), "MERGE");
     }
 }

@@ -31,6 +31,8 @@ struct Finished {
     attempt: Attempt,
     /// The number of steps that it was given.
     share: u64,
+    /// The number of steps that it has used.
+    used: u64,
     /// An estimate of the steps that it needs to reach all points, if it was given too few.
     needed: Option<u64>,
 }
@@ -62,8 +64,17 @@ impl<'a> Episodes<'a> {
         }
     }
 
-    /// Returns whether a series has ended the check, for example with a violation.
-    pub(super) fn are_decisive(&self) -> bool {
+    /// Returns whether a series has found a violation.
+    pub(super) fn have_violation(&self) -> bool {
+        let mut results = self
+            .finished
+            .iter()
+            .filter_map(|series| series.attempt.found());
+        results.any(|found| found.verdict.violation().is_some())
+    }
+
+    /// Returns whether a series has ended the episodes, for example with a violation.
+    fn are_decisive(&self) -> bool {
         self.runner.is_err()
             || self
                 .finished
@@ -134,6 +145,7 @@ impl<'a> Episodes<'a> {
         self.finished.push(Finished {
             attempt,
             share: series.steps,
+            used: meter.used() - before,
             needed: missing.map(|missing| meter.used() - before + missing),
         });
     }
@@ -184,12 +196,20 @@ impl<'a> Episodes<'a> {
     pub(super) fn sample(&mut self, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let end = meter.used() + steps;
         let kinds = self.case.bounds.faults().len() as u64;
+        let costliest = self
+            .finished
+            .iter()
+            .map(|series| series.used)
+            .max()
+            .unwrap_or(0);
         // Within each round of the kinds, a series shares what is left with those that follow it.
         for sharers in (1..=kinds.max(1)).rev().cycle() {
-            if meter.used() >= end || self.are_decisive() {
+            // The overdraft must cover the end of the series, or a job could be left unfinished.
+            let spare = meter.left_with_overdraft().saturating_sub(costliest);
+            let share = end.saturating_sub(meter.used()).min(spare) / sharers;
+            if share == 0 || self.are_decisive() {
                 return;
             }
-            let share = (end - meter.used()) / sharers;
             self.run(self.finished.len() as u32 + 1, share, meter, on_progress);
         }
     }

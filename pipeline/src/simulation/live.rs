@@ -22,7 +22,7 @@ use rowlock_oracle::PropertyFacts;
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{
-    Body, CommandLine, Enqueue, Launch, Process, Property, SetupStep, Test, When,
+    CommandLine, Enqueue, Launch, Process, Property, SetupStep, Test, When,
 };
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
@@ -357,7 +357,7 @@ pub(super) fn combine(
         counts.program_runs += found.counts.program_runs;
         found.counts.live.iter().for_each(|counts| live.add(counts));
         // A series that was cut short may have been about to lose a job, so its row must not pass.
-        if !is_decided || !decides || found.verdict.violation().is_some() {
+        if !decides || found.verdict.violation().is_some() {
             table.add(std::mem::take(&mut found.faults));
         }
         if !is_decided {
@@ -387,6 +387,7 @@ pub(super) fn combine(
             scope.series = options.series;
             scope.series_steps = 0;
         }
+        notes.extend(enqueue_hint(case, options));
         notes.extend(
             case.live
                 .enqueue
@@ -394,19 +395,17 @@ pub(super) fn combine(
                 .and_then(|_| shared_minimum(case)),
         );
     }
-    notes.extend(enqueue_hint(case, options));
     counts.live = Some(Box::new(live));
     found.counts = counts;
     found.notes.clone_from(&notes);
     CaseOutcome::Done(found, notes).into()
 }
 
-/// Returns the advice to supply a statement that adds a job, if the random episodes of a case have
-/// to restart its programs for lack of one. A case without a property gets no advice, because it
-/// has only a few episodes.
+/// Returns the advice to supply a statement that adds a job, if the episodes of workers that keep
+/// polling have to restart them for lack of one.
 fn enqueue_hint(case: &Case, options: &ExploreOptions) -> Option<Note> {
-    let is_slow = case.has_programs() && case.live.enqueue.is_none() && has_property(case, options);
-    let text = "each episode starts the programs again; to check many times faster, ";
+    let is_slow = options.programs.wakeups.is_some() && case.live.enqueue.is_none();
+    let text = "each episode starts the workers again; to check many more jobs within the budget, ";
     let rest = " (an example; use the SQL that adds one of your jobs)";
     is_slow.then(|| Note::hint(text).setting(Setting::Enqueue, rest))
 }
@@ -441,8 +440,7 @@ fn vacuity(
 ) -> Option<(Verdict, Option<Note>)> {
     let unexercised = |text: &str| Verdict::Vacuous(VacuousReason::NotExercised(text.to_owned()));
     if !has_property(case, options) {
-        let is_program = |process: &&Process| matches!(process.body, Body::External(_));
-        let name = case.processes.iter().find(is_program);
+        let name = case.processes.iter().find(|process| process.is_program());
         let name = name.map(|process| process.group.to_string());
         let advice = Note::hint("add a property that states what must never happen; for example, ");
         return Some((
@@ -496,7 +494,7 @@ pub(super) mod tests {
     const NEVER: &str = "never = [{ name = 'p', sql = 'SELECT 1' }]";
 
     /// Returns a case of two workers, with these further keys of a scenario file.
-    fn case(keys: &str) -> Case {
+    pub(in crate::simulation) fn case(keys: &str) -> Case {
         let start = "title = 't'\ndatabases = ['postgres']\n\
                      process = [{ name = 'worker', count = 2, command = ['true'] }]";
         let source = Source::new("test.toml", format!("{start}\n{keys}"));
@@ -515,32 +513,26 @@ pub(super) mod tests {
     }
 
     /// Returns the result of a series of episodes that has this verdict.
-    fn series(verdict: Verdict) -> Attempt {
+    pub(in crate::simulation) fn series(verdict: Verdict) -> Attempt {
         let mut found = Exploration::new(verdict, Scope::default());
         found.scope.live = Some(LiveScope::default());
         CaseOutcome::Done(found, Vec::new()).into()
     }
 
-    fn notes(attempt: Attempt) -> Vec<Note> {
-        let CaseOutcome::Done(_, notes) = attempt.outcome else {
-            panic!("there is no verdict");
-        };
-        notes
+    #[test]
+    fn only_a_check_that_restarts_polling_workers_is_advised_to_enqueue() {
+        let mut options = ExploreOptions::default();
+        assert_eq!(enqueue_hint(&case(NEVER), &options), None);
+        options.programs.wakeups = Some(2);
+        assert!(enqueue_hint(&case(NEVER), &options).is_some());
+        assert_eq!(enqueue_hint(&case("enqueue = 'SELECT 1'"), &options), None);
     }
 
     #[test]
-    fn only_a_long_check_that_restarts_its_programs_is_advised_to_enqueue() {
-        let hint = |keys: &str| enqueue_hint(&case(keys), &ExploreOptions::default());
-        assert!(hint(NEVER).is_some());
-        assert_eq!(hint(""), None);
-        assert_eq!(hint(&format!("{NEVER}\nenqueue = 'SELECT 1'")), None);
-    }
-
-    #[test]
-    fn a_violation_has_the_advice_to_enqueue_too() {
-        let case = case(NEVER);
-        let options = ExploreOptions::default();
-        let combined = combine(&case, &options, [series(violated())], false);
-        assert_eq!(notes(combined), [enqueue_hint(&case, &options).unwrap()]);
+    fn a_series_that_was_cut_short_adds_nothing_to_the_table() {
+        let mut stopped = series(Verdict::stopped("interrupted"));
+        stopped.found_mut().unwrap().faults.row(None).episodes = 3;
+        let combined = combine(&case(NEVER), &ExploreOptions::default(), [stopped], false);
+        assert_eq!(combined.found().unwrap().faults.rows, []);
     }
 }

@@ -15,8 +15,7 @@ pub(crate) fn refuse_programs(
     if !allows_programs {
         return ask_for_permission(scenario, case);
     }
-    let is_program = |process: &Process| matches!(process.body, Body::External(_));
-    if !case.processes.iter().any(is_program) {
+    if !case.processes.iter().any(Process::is_program) {
         return None;
     }
     let error = rowlock_program::is_confined().err()?;

@@ -9,7 +9,7 @@ use rowlock_model::fault::Orders;
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::work::{self, Allowance, Budget};
 use rowlock_program::StopFinding;
-use rowlock_scenarios::scenario::{Body, Process};
+use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::Seeds;
 
@@ -77,10 +77,6 @@ pub(super) fn check(
     check.run(on_progress)
 }
 
-fn is_program(process: &Process) -> bool {
-    matches!(process.body, Body::External(_))
-}
-
 /// The steps that the searches with more delays than required have used.
 #[derive(Default)]
 struct FurtherDelays {
@@ -122,7 +118,7 @@ impl<'a> Check<'a> {
 
     /// Returns whether some process is a program, as opposed to only a step of the setup.
     fn has_clients(&self) -> bool {
-        self.case.processes.iter().any(is_program)
+        self.case.processes.iter().any(Process::is_program)
     }
 
     /// Runs the stages until the result is final, and returns that result.
@@ -140,6 +136,14 @@ impl<'a> Check<'a> {
             self.taken.push(next.clone());
             self.take(&next, &mut search, on_progress);
         }
+        // The rows of the searches that have finished also depend on where the workers stop.
+        if !self.taken.contains(&Next::ExamineStops)
+            && search
+                .found()
+                .is_some_and(|found| has_left_out(found, LeftoverKind::Budget))
+        {
+            self.examine_stops();
+        }
         if self.needs_loading() {
             programs::conclude(&self.case, &self.options, &self.seeds, &mut search);
         }
@@ -153,6 +157,7 @@ impl<'a> Check<'a> {
             by_fault: self.by_fault,
             episodes: self.episodes.map(|all| all.result(budget, has_evidence)),
             budget,
+            interruption: interrupt::poll_now().err().and(interrupt::reason()),
         };
         let mut result = conclude(self.original, stages);
         if let Some(found) = result.found_mut() {
@@ -162,7 +167,7 @@ impl<'a> Check<'a> {
     }
 
     fn next(&self, search: &Attempt) -> Option<Next> {
-        if self.episodes.as_ref().is_some_and(Episodes::are_decisive) {
+        if self.episodes.as_ref().is_some_and(Episodes::have_violation) {
             return None;
         }
         match search.found() {
@@ -208,7 +213,10 @@ impl<'a> Check<'a> {
                 *search = self.search(on_progress);
                 false
             }
-            Next::ExamineStops => return self.examine_stops(search),
+            Next::ExamineStops => {
+                self.examine_stops();
+                return self.apply_stop_findings(search);
+            }
             Next::FurtherDelays(count) => return self.try_delays(count, search, on_progress),
             Next::Sweep => {
                 self.listener.interim(search);
@@ -254,6 +262,7 @@ impl<'a> Check<'a> {
     fn search_anew(&mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
         let may_end_early =
             self.meter.budget != Budget::Unlimited || self.options.programs.wakeups.is_some();
+        self.taken.retain(|next| *next != Next::ExamineStops);
         self.by_fault = ByFault::new(&self.case.bounds, self.has_clients() && may_end_early);
         self.search(on_progress)
     }
@@ -263,12 +272,13 @@ impl<'a> Check<'a> {
         let left = self.meter.left();
         let can_sample = self.program_facts().is_some_and(|facts| facts.can_sample);
         let prefers_search = self.case.live.searches_first || !can_sample;
-        let all = match (self.taken.contains(&Next::Resume), prefers_search) {
+        let is_resumed = self.taken.contains(&Next::Resume);
+        let all = match (is_resumed, prefers_search) {
             // Only episodes have more than one job.
             (true, false) if self.case.live.has_first_job => left / 2,
             (true, _) => left,
             // Other seeds and the sweep need some steps even if the search never finishes.
-            (false, true) => left - left.min(4 * Budget::DEFAULT_STEPS) / 4,
+            (false, true) => left - (left / 4).min(Budget::DEFAULT_STEPS),
             (false, false) => return (left / 4, left / 2),
         };
         (all, all)
@@ -371,15 +381,17 @@ impl<'a> Check<'a> {
 
     /// Finds out whether a worker has stopped before it did its work. If so, the searches have
     /// established nothing.
-    fn examine_stops(&mut self, search: &mut Attempt) {
+    fn examine_stops(&mut self) {
         self.stop_findings = self.seeds.examine_stops();
-        self.apply_stop_findings(search);
-        if search
-            .found()
-            .is_none_or(|found| found.verdict != Verdict::Holds)
-        {
-            self.by_fault = ByFault::default();
+        if self.stops_too_early() {
+            self.by_fault.table.rows.clear();
+            self.by_fault.established = None;
         }
+    }
+
+    fn stops_too_early(&self) -> bool {
+        let is_harmless = |finding: &_| matches!(finding, StopFinding::OmitsMaintenance(_));
+        !self.stop_findings.iter().all(is_harmless)
     }
 
     fn apply_stop_findings(&self, search: &mut Attempt) {
@@ -397,7 +409,7 @@ impl<'a> Check<'a> {
         let left = (self.optional_steps() / 4).saturating_sub(self.further_delays.all);
         let left = left.min(self.meter.left());
         // Each delay makes a search several times as expensive.
-        if left <= 4 * self.further_delays.last {
+        if left <= 4 * self.further_delays.last || self.stops_too_early() {
             return;
         }
         let bounds = Bounds {

@@ -9,7 +9,7 @@ use rowlock_model::work::Budget;
 
 use super::external::command_line;
 use super::reader::{Reader, Table};
-use super::{Body, Case, CommandLine, Launch, Process, Property, SetupStep, Test};
+use super::{Case, CommandLine, Launch, Process, Property, SetupStep, Test};
 use crate::setup::Setup;
 use crate::source::{Source, Text};
 
@@ -115,11 +115,11 @@ impl Live {
         span: Range<usize>,
         reader: &mut Reader,
     ) {
-        let is_program = |process: &Process| matches!(process.body, Body::External(_));
         let is_server = |process: &Process| !process.http_requests().is_empty();
-        let has_workers = processes.iter().any(is_program) && !processes.iter().any(is_server);
+        let has_workers =
+            processes.iter().any(Process::is_program) && !processes.iter().any(is_server);
         let has_budget = self.budget != Budget::default() || self.searches_first;
-        if has_budget && !processes.is_empty() && !processes.iter().any(is_program) {
+        if has_budget && !processes.is_empty() && !processes.iter().any(Process::is_program) {
             let message = "`budget` and `search_first` require a process with a `command`";
             reader.problem(span.clone(), message);
         }

@@ -221,8 +221,7 @@ impl Case {
 
     /// Returns whether the case runs external programs.
     pub fn has_programs(&self) -> bool {
-        let is_external = |process: &Process| matches!(process.body, Body::External(_));
-        !self.setup_steps.is_empty() || self.processes.iter().any(is_external)
+        !self.setup_steps.is_empty() || self.processes.iter().any(Process::is_program)
     }
 
     /// Returns why a search without a violation is vacuous, if a property counts an event that occurred in no
@@ -322,6 +321,11 @@ pub struct Process {
 }
 
 impl Process {
+    /// Returns whether the process is an external program, as opposed to a script or an actor.
+    pub fn is_program(&self) -> bool {
+        matches!(self.body, Body::External(_))
+    }
+
     /// Returns the steps of the process, which are empty for an actor or an external program.
     pub fn steps(&self) -> &[Step] {
         match &self.body {

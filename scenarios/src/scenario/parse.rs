@@ -279,7 +279,7 @@ fn case(
         setup_steps,
         live,
         bounds,
-        has_default_clock: !sets_clock && !processes.iter().any(is_program),
+        has_default_clock: !sets_clock && !processes.iter().any(Process::is_program),
         crash_only,
         granularity,
         pooler,
@@ -428,10 +428,6 @@ fn bounds(
     (bounds, sets_clock, crash_only.unwrap_or_default())
 }
 
-fn is_program(process: &Process) -> bool {
-    matches!(process.body, Body::External(_))
-}
-
 /// Rejects the bounds on time that apply to none of the processes.
 fn check_time_bounds(
     table: &Table<'_>,
@@ -440,13 +436,13 @@ fn check_time_bounds(
     reader: &mut Reader,
 ) {
     let default = Bounds::default();
-    let message = if !processes.iter().any(is_program) {
+    let message = if !processes.iter().any(Process::is_program) {
         bounds.delays.is_some().then_some(
             "`delays` requires a process with a `command`; for steps, use `clock` and `sleeps`",
         )
     } else {
         let has_step_bounds = bounds.clock != default.clock || bounds.sleeps != default.sleeps;
-        (has_step_bounds && processes.iter().all(is_program)).then_some(
+        (has_step_bounds && processes.iter().all(Process::is_program)).then_some(
             "`clock` and `sleeps` apply only to steps; remove them, because time already passes \
              for a `command`, as far as `delays` and `max_delay` allow",
         )

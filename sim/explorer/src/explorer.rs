@@ -20,7 +20,7 @@ use rowlock_model::scope::{BackendKind, Scope};
 use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Limits, Remainder, SqlOwner, Verdict, Violation,
 };
-use rowlock_model::work::{Allowance, Budget};
+use rowlock_model::work;
 use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
@@ -884,7 +884,6 @@ impl ActiveExploration {
         self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
             let finding = found.finding.clone();
-            let _allowance = Allowance::extra(Budget::DEFAULT_STEPS / 4);
             let minimize = |run: &mut Self| run.minimize(found, limits, progress);
             return self.seeking(finding, |run| run.with_more_runs(MINIMIZE_RUNS, minimize).0);
         }
@@ -897,7 +896,11 @@ impl ActiveExploration {
         };
         let mut detailed = self.conclude_search(found, !quick)?;
         if let Some(verdict) = liveness {
+            let is_stopped = matches!(verdict, Verdict::Incomplete(_));
             detailed.exploration.verdict = verdict;
+            if is_stopped && work::is_exhausted() {
+                note_spent_budget(&mut detailed.exploration);
+            }
         }
         Ok(detailed)
     }
@@ -986,7 +989,7 @@ impl ActiveExploration {
         counts.transitions = found.transitions;
         counts.terminal_states = found.terminal_states;
         let mut interleavings = None;
-        let is_out_of_budget = found.is_out_of_budget;
+        let is_out_of_budget = found.is_out_of_budget && found.violations.is_empty();
         let verdict = if !found.violations.is_empty() {
             let global = &self.global;
             let path = found.graph.smallest_path(

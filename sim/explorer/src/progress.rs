@@ -2,6 +2,21 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_model::work;
+
+/// The number of transitions that take as long as one [step](work) of a check of programs.
+const TRANSITIONS_PER_STEP: u64 = 50;
+
+/// Charges a search of programs for its transition with this number. Returns the reason to stop
+/// instead if the search has no steps left.
+pub(crate) fn charge_transition(number: u64) -> Option<String> {
+    if work::is_exhausted() {
+        return Some("the budget has run out".to_owned());
+    }
+    work::charge(number.is_multiple_of(TRANSITIONS_PER_STEP).into());
+    None
+}
+
 /// A progress report of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {

@@ -101,7 +101,6 @@ const RETIRED: &[(&str, &str)] = &[
     ("Conduct", "StatementSummary"),
     ("observed::Opening", "WindowStart"),
     ("observed::Subject", "ObservedInput"),
-    ("Sweep", "PausedRuns or SeedComparison"),
     ("Witness", "Tracer or Collision"),
     ("Fitting", "Adaptation"),
     ("Precedent", "SearchResult"),

@@ -20,7 +20,7 @@ use rustc_hash::FxHashMap;
 use super::overtime::{OvertimeSearch, Prospect};
 use super::starvation::{self, StarvationKind};
 use crate::error::{ExploreError, describe_depth_limit};
-use crate::progress::{OnProgress, Progress};
+use crate::progress::{OnProgress, Progress, charge_transition};
 use crate::state::choices::is_fault;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::graph;
@@ -221,6 +221,11 @@ impl<'a> LivenessChecker<'a> {
                     let choices = self.choices();
                     path.push((to, mark, choices, 0));
                 }
+            }
+            if self.global.config.has_programs
+                && let Some(reason) = charge_transition(self.transitions)
+            {
+                return Ok(Some(reason));
             }
             if self.states.len() as u64 >= self.states_max {
                 return Ok(Some(format!("limit of {} states", self.states.len())));

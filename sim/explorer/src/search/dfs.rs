@@ -5,15 +5,15 @@ mod tasks;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::MemoMode;
+use rowlock_model::Property;
 use rowlock_model::finding::Finding;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
-use rowlock_model::{Property, work};
 
 use self::tasks::Member;
 use super::outcomes::OutcomeSet;
 use crate::error::{ExploreError, describe_depth_limit};
-use crate::progress::{OnProgress, Progress};
+use crate::progress::{OnProgress, Progress, charge_transition};
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::reduce::{Reducer, Restart, SleepEntry};
 use crate::reduction::symmetry::Symmetry;
@@ -24,9 +24,6 @@ use crate::state::visited::{Arrival, SleepSetId, Visit, Visited};
 
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;
-
-/// The number of transitions that take as long as one [step](work) of a check of programs.
-const TRANSITIONS_PER_STEP: u64 = 50;
 
 /// The minimum number of states explored after the first violation to find a smaller
 /// counterexample.
@@ -53,7 +50,7 @@ pub(crate) struct SearchResult {
     pub(crate) graph: StateGraph,
     /// The resource limit that was reached, if any.
     pub(crate) stopped: Option<String>,
-    /// Whether that limit is the [allowance](work::Allowance) of a search of programs.
+    /// Whether that limit is the [allowance](rowlock_model::work::Allowance) of a search of programs.
     pub(crate) is_out_of_budget: bool,
     /// The unsupported feature that stopped the search, if any.
     pub(crate) unsupported: Option<Unsupported>,
@@ -262,14 +259,12 @@ impl<'a> Search<'a> {
                 }
                 continue;
             }
-            if self.global.config.has_programs {
-                if work::is_exhausted() {
-                    self.result.is_out_of_budget = true;
-                    self.result.stopped = Some(String::new());
-                    return Ok(());
-                }
-                let transitions = self.result.transitions;
-                work::charge(transitions.is_multiple_of(TRANSITIONS_PER_STEP).into());
+            if self.global.config.has_programs
+                && let Some(reason) = charge_transition(self.result.transitions)
+            {
+                self.result.is_out_of_budget = true;
+                self.result.stopped = Some(reason);
+                return Ok(());
             }
             let choice = self.choices[frame.next];
             frame.next += 1;

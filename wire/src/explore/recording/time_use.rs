@@ -207,7 +207,10 @@ impl Recording {
         if self.time.measures_time {
             // A newly found timeout can change how a difference is classified.
             self.time.departures.clear();
-            for (path, late) in self.paused_histories() {
+            for (key, path, late) in self.paused_histories() {
+                if work::is_exhausted() || !self.time.varied.insert(key) {
+                    continue;
+                }
                 self.time.has_more |= self.vary(server, &path, late, max_delay / SECOND).is_none();
             }
         }
@@ -637,7 +640,8 @@ impl Recording {
     /// Returns the recorded histories with a pause of at least a second, each with the index of the
     /// step after its longest pause. A history is omitted if one with the same actions has no such
     /// pause or has been returned before.
-    fn paused_histories(&mut self) -> Vec<(Vec<NodeId>, usize)> {
+    /// Each is preceded by its key in `varied`, by which the caller skips those that are alike.
+    fn paused_histories(&mut self) -> Vec<(Vec<Vec<u64>>, Vec<NodeId>, usize)> {
         let mut paused = Vec::new();
         for path in Vec::from_iter(self.complete_histories()) {
             let of =
@@ -649,9 +653,7 @@ impl Recording {
                 None => drop(self.time.varied.insert(key)),
             }
         }
-        paused.retain(|(key, ..)| self.time.varied.insert(key.clone()));
-        let paused = paused.into_iter();
-        paused.map(|(_, path, late)| (path, late)).collect()
+        paused
     }
 
     /// Repeats a history with a pause of `seconds` minus half a second before the step with the

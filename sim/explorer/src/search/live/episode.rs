@@ -162,6 +162,8 @@ pub(super) struct Tally {
     /// A property whose violation was not reported, because timers had fired later than the maximum
     /// delay allows, which may have caused it.
     pub(super) discarded: Option<Property>,
+    /// Whether a job was repeated after late timers, and not when they fired on time.
+    pub(super) has_late_repetition: bool,
     /// The number of episodes that have ended with [`Outcome::JobInDoubt`].
     pub(super) jobs_in_doubt: u64,
     /// The first error of invalid SQL, with the label of the worker that got it.

@@ -244,6 +244,12 @@ impl<'a> SeriesRun<'a> {
                 " in order to skip a long wait; raise that limit to have them checked",
             )
         }));
+        if tally.has_late_repetition {
+            notes.push(Note::assumption(
+                "a job was handled twice after Rowlock had let timers fire late, but not when that \
+                 run was repeated with timers on time, so the repetition was attributed to the delay",
+            ));
+        }
         if tally.jobs_in_doubt > 0 {
             notes.push(Note::assumption(
                 "some random runs (episodes) were not counted, because the SQL or command that \
@@ -486,6 +492,7 @@ impl<'a> SeriesRun<'a> {
             let reason = "the budget has run out before it was known why a job was handled twice";
             return Err(Halt::stopped(reason.to_owned()));
         }
+        self.tally.has_late_repetition |= result.is_ok();
         if result.is_ok() && max_delay(&self.run.bounds) > 0 {
             let row = self.tally.faults.row(Some(FaultKind::Delay));
             row.add_repetition(Repetition::default());

@@ -75,11 +75,11 @@ const ARRIVAL_PATIENCE: i64 = 10 * SECOND;
 
 /// The number of steps without progress for which timers fire on time while a worker handles a job
 /// that no fault has affected, if the contract of a job queue is checked. A late heartbeat could
-/// otherwise let the job's lease expire.
+/// otherwise let the job's lease expire. The same applies to programs that run once.
 const HANDLING_STEPS: usize = 200;
 
 /// The factor by which the intervals grow at which a program is started again if it keeps exiting
-/// without finding work. Each start costs as much as a hundred polls.
+/// without finding work. A start costs far more than a poll.
 const VISIT_GROWTH: i64 = 16;
 
 /// A point in a run at which all workers were waiting, typically the first such point after the
@@ -435,7 +435,12 @@ impl Episode<'_> {
             && !is_unmet
             && self.plan.settling > LONG_SETTLING
             && quiet_steps > HANDLING_STEPS;
-        if quiet_steps < self.punctual_steps() || (is_handling && quiet_steps < HANDLING_STEPS) {
+        // The search lets the timers of such programs fire on time, and both stages must agree.
+        if self.plan.runs_once && quiet_steps < HANDLING_STEPS {
+            0
+        } else if quiet_steps < self.punctual_steps()
+            || (is_handling && quiet_steps < HANDLING_STEPS)
+        {
             LEAST_LATENESS
         } else if self.delay.is_none() && (awaits_job || awaits_repetition) {
             self.allowed_lateness().max(HOUR)
