@@ -163,6 +163,8 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
             "1",
             "--batch",
             "1",
+            "--duration",
+            "1ms",
         ],
         _ => &[],
     }
@@ -301,7 +303,7 @@ fn links_are_not_followed() {
     for (command, code) in [
         ("check in/race.toml --html r.html --write-schedules out", 1),
         (
-            "bench claims --on sqlite --queue-size 1 --workers 1 --batch 1 --svg plot.svg",
+            "bench claims --on sqlite --queue-size 1 --workers 1 --batch 1 --duration 1ms --svg plot.svg",
             0,
         ),
         ("serve --socket . -- true", 4),

@@ -1,14 +1,13 @@
 //! Starts a temporary database server, with durable commits, for the claim benchmark.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock_real::server::{Flavor, MySqlServer, PostgresServer};
 use rowlock_real::{LiveHost, LiveSession, SqliteTarget, private_directory};
 use tempfile::TempDir;
 
-/// The number of rows inserted per `INSERT` statement.
-const ROWS_PER_INSERT: u32 = 500;
+use crate::statistics::percentile;
 
 /// A temporary server, which is removed on drop.
 enum Server {
@@ -69,6 +68,8 @@ impl BenchDatabase {
             run(&mut admin, "PRAGMA journal_mode = WAL").await?;
         }
         database.check_durability(&mut admin).await?;
+        run(&mut admin, "CREATE TABLE counter (n INT)").await?;
+        run(&mut admin, "INSERT INTO counter VALUES (0)").await?;
         let (sql, product) = match dialect {
             Dialect::Postgres => ("SHOW server_version", "PostgreSQL"),
             Dialect::MySql => ("SELECT VERSION()", "MySQL"),
@@ -132,8 +133,8 @@ impl BenchDatabase {
         }
     }
 
-    /// Recreates the table `job` with `rows` rows, indexed in claim order.
-    pub(crate) async fn fill(&self, rows: u32) -> Result<(), String> {
+    /// Recreates the table `job`, without rows.
+    pub(crate) async fn create_table(&self) -> Result<(), String> {
         let mut admin = connect(&self.host("bench")).await?;
         let timestamp_type = match self.dialect {
             Dialect::Postgres => "timestamptz",
@@ -145,28 +146,47 @@ impl BenchDatabase {
             "CREATE TABLE job (id BIGINT PRIMARY KEY, attempt INT NOT NULL DEFAULT 1, \
              locked_until {timestamp_type} NULL, body VARCHAR(100))"
         );
-        run(&mut admin, &table).await?;
-        let mut next = 1;
-        while next <= rows {
-            let end = rows.min(next + ROWS_PER_INSERT - 1);
-            let values: Vec<String> = (next..=end)
-                .map(|id| format!("({id}, 'job {id}')"))
-                .collect();
-            let sql = format!("INSERT INTO job (id, body) VALUES {}", values.join(", "));
-            run(&mut admin, &sql).await?;
-            next = end + 1;
-        }
-        if self.dialect == Dialect::Postgres {
-            run(&mut admin, "ANALYZE job").await?;
-        }
-        Ok(())
+        run(&mut admin, &table).await.map(drop)
     }
 
-    /// Returns the number of rows remaining in `job`.
-    pub(crate) async fn remaining_rows(&self) -> Result<i64, String> {
-        let mut admin = connect(&self.host("bench")).await?;
-        let result = run(&mut admin, "SELECT count(*) FROM job").await?;
-        Ok(result.scalar().and_then(Value::as_int).unwrap_or(-1))
+    /// Executes a statement on a new connection.
+    ///
+    /// # Errors
+    /// Fails if the statement fails.
+    pub async fn execute(&self, sql: &str) -> Result<QueryResult, String> {
+        run(&mut connect(&self.host("bench")).await?, sql).await
+    }
+
+    /// Returns the median time that it takes to update one row and to commit. Most of that is
+    /// usually the flush of the server's log.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub async fn commit_time(&self) -> Result<Duration, String> {
+        let mut session = connect(&self.host("bench")).await?;
+        let mut times = Vec::new();
+        for _ in 0..51 {
+            let started = Instant::now();
+            run(&mut session, "UPDATE counter SET n = n + 1").await?;
+            times.push(started.elapsed());
+        }
+        times.sort();
+        Ok(percentile(&times, 50))
+    }
+
+    /// Returns a session that holds a snapshot until it is dropped, as a long report would.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub async fn open_snapshot(&self) -> Result<LiveSession, String> {
+        let mut session = connect(&self.host("report")).await?;
+        let begin = match self.dialect {
+            Dialect::Postgres => "BEGIN ISOLATION LEVEL REPEATABLE READ",
+            _ => "BEGIN",
+        };
+        run(&mut session, begin).await?;
+        run(&mut session, "SELECT n FROM counter").await?;
+        Ok(session)
     }
 }
 

@@ -1,80 +1,70 @@
-//! The job handler of every workload, which also records which jobs it was given.
+//! The job handler of every library, which also records which jobs it was given.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use rowlock_claims::claim::{self, Job, Settlement, Shutdown};
+use rowlock_claims::sync::Lock;
 
-use crate::Load;
-
-/// How long [`Handler::finished`] waits for the next job, in addition to the time that a job takes.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The handler that all workers of one run share. The jobs have the IDs from 1 to [`Load::rows`].
-#[derive(Clone, Debug)]
+/// The handler that all workers of one run share. The IDs of the jobs count up from 1.
+#[derive(Clone, Debug, Default)]
 pub struct Handler {
-    load: Load,
-    /// The ID of each handled job and the time at which its handler ended, oldest first.
-    calls: Arc<watch::Sender<Vec<(i64, Instant)>>>,
+    /// The signal that ends the run. A worker must then acknowledge the jobs that it has handled,
+    /// and return.
+    pub shutdown: Shutdown,
+    duration: Duration,
+    /// The ID of each handled job and the time at which its handler started.
+    calls: Arc<Lock<Vec<(i64, Instant)>>>,
 }
 
 impl Handler {
-    pub(crate) fn new(load: Load) -> Handler {
-        let calls = Vec::with_capacity(load.rows as usize);
+    /// Creates a handler that takes `duration` for each job.
+    pub(crate) fn new(duration: Duration) -> Handler {
         Handler {
-            load,
-            calls: Arc::new(watch::Sender::new(calls)),
+            duration,
+            ..Handler::default()
         }
     }
 
-    /// Handles the job `id`: sleeps for [`Load::handler`], and records the call.
+    /// Handles the job `id`: records the call, and sleeps for [`Load::handler`](crate::Load).
     pub async fn handle(&self, id: i64) {
-        if !self.load.handler.is_zero() {
-            tokio::time::sleep(self.load.handler).await;
-        }
-        self.calls.send_if_modified(|calls| {
-            calls.push((id, Instant::now()));
-            // Waking the waiting tasks for every job would slow down the workers that have one.
-            calls.len() == self.load.rows as usize
-        });
-    }
-
-    /// Waits until the handler has been called once for each row, or not at all for a minute. This
-    /// is the shutdown signal for a worker that does not stop by itself when the queue is empty.
-    pub async fn finished(&self) {
-        let mut calls = self.calls.subscribe();
-        loop {
-            let count = calls.borrow_and_update().len();
-            if count >= self.load.rows as usize {
-                return;
-            }
-            let changed = tokio::time::timeout(PATIENCE + self.load.handler, calls.changed());
-            if changed.await.is_err() && calls.borrow().len() == count {
-                return;
-            }
+        self.calls.with(|calls| calls.push((id, Instant::now())));
+        if !self.duration.is_zero() {
+            tokio::time::sleep(self.duration).await;
         }
     }
 
-    /// Returns the throughput from the first call to the last, which leaves out how long the
-    /// workers take to start and to stop. Returns `None` if no time passed between them.
-    pub fn rows_per_second(&self) -> Option<f64> {
-        let calls = self.calls.borrow();
-        let elapsed = calls.last()?.1 - calls.first()?.1;
-        (!elapsed.is_zero()).then(|| (calls.len() - 1) as f64 / elapsed.as_secs_f64())
+    pub(crate) fn call_count(&self) -> i64 {
+        self.calls.with(|calls| calls.len() as i64)
     }
 
-    /// Returns an error that names a job unless each job was handled exactly once.
-    pub(crate) fn check_exactly_once(&self) -> Result<(), String> {
-        let mut counts = vec![0_u32; self.load.rows as usize];
-        for (id, _) in self.calls.borrow().iter() {
+    pub(crate) fn calls(&self) -> Vec<(i64, Instant)> {
+        self.calls.with(|calls| calls.clone())
+    }
+
+    /// Checks that each of the jobs from 1 to `inserted` was either handled once and acknowledged,
+    /// or was not handled and is still `waiting` in the table. The error names a job.
+    pub(crate) fn check_exactly_once(&self, inserted: i64, waiting: &[i64]) -> Result<(), String> {
+        let mut counts = vec![0_u32; inserted as usize];
+        let handled = self.calls().into_iter().map(|(id, _)| id);
+        for id in handled.chain(waiting.iter().copied()) {
             let index = usize::try_from(id - 1).ok();
             let count = index.and_then(|index| counts.get_mut(index));
-            *count.ok_or_else(|| format!("job {id} was handled, but does not exist"))? += 1;
+            *count.ok_or_else(|| format!("job {id} was never inserted"))? += 1;
         }
         match (1..).zip(counts).find(|(_, count)| *count != 1) {
+            Some((id, _)) if waiting.contains(&id) => Err(format!("job {id} was not acknowledged")),
             Some((id, count)) => Err(format!("job {id} was handled {count} times")),
             None => Ok(()),
         }
+    }
+}
+
+impl claim::Handler for Handler {
+    async fn handle(&self, job: &Job) -> Settlement {
+        // The column is a BIGINT, and the final check rejects the ID 0.
+        Handler::handle(self, job.id().as_int().unwrap_or_default()).await;
+        Settlement::Ack
     }
 }
 
@@ -84,23 +74,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_repeated_or_a_missing_job_is_an_error() {
-        let cases: [(&[i64], Result<(), &str>); 4] = [
-            (&[2, 1], Ok(())),
-            (&[1, 1], Err("job 1 was handled 2 times")),
-            (&[1], Err("job 2 was handled 0 times")),
-            (&[1, 2, 3], Err("job 3 was handled, but does not exist")),
-        ];
-        for (ids, expected) in cases {
-            let handler = Handler::new(Load {
-                rows: 2,
-                workers: 1,
-                batch: 1,
-                handler: Duration::ZERO,
-            });
-            for id in ids {
-                handler.handle(*id).await;
+        for (handled, waiting, expected) in [
+            (vec![2, 1], vec![], Ok(())),
+            (vec![2], vec![1], Ok(())),
+            (vec![1, 1], vec![2], Err("job 1 was handled 2 times")),
+            (vec![1], vec![], Err("job 2 was handled 0 times")),
+            (vec![1, 2], vec![2], Err("job 2 was not acknowledged")),
+            (vec![1, 2, 3], vec![], Err("job 3 was never inserted")),
+        ] {
+            let handler = Handler::default();
+            for id in handled {
+                handler.handle(id).await;
             }
-            assert_eq!(handler.check_exactly_once(), expected.map_err(String::from));
+            let result = handler.check_exactly_once(2, &waiting);
+            assert_eq!(result, expected.map_err(String::from));
         }
     }
 }

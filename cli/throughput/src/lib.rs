@@ -6,28 +6,16 @@
 
 mod database;
 mod handler;
+mod overhead;
+mod plot;
+mod run;
+mod statistics;
 mod work;
 
 pub use database::BenchDatabase;
 pub use handler::Handler;
-pub use work::{Load, Measurement, WorkerStats, Workload, claim_all, drain, measure};
-
-/// Returns the median, or the lower of the two middle values for an even count.
-pub fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let middle = values.len().saturating_sub(1) / 2;
-    values.get(middle).copied().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::median;
-
-    #[test]
-    fn the_median_is_one_of_the_values() {
-        assert_eq!(median([3.0, 1.0, 2.0].into_iter()), 2.0);
-        assert_eq!(median([4.0, 1.0].into_iter()), 1.0);
-        assert_eq!(median(std::iter::empty()), 0.0);
-    }
-}
+pub use overhead::Overhead;
+pub use plot::{Chart, svg};
+pub use run::{Latency, Run};
+pub use statistics::Estimate;
+pub use work::{BuiltIn, Library, Load, claim_jobs, strategies};

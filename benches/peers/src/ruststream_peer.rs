@@ -2,22 +2,18 @@
 
 use std::convert::Infallible;
 use std::num::NonZeroUsize;
-use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use rowlock_throughput::{Handler, Load, Workload};
+use rowlock_claims::claim::ClaimStrategy;
+use rowlock_throughput::{Handler, Load};
 use ruststream_sqlx::prelude::*;
 use sqlx::{MySql, Pool, Postgres};
 
-/// How long a worker sleeps after an empty claim. Rowlock's workers sleep equally long.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
 /// A driver of sqlx on which both libraries run.
 pub trait Database: rowlock_claims::sqlx::Driver {
-    /// Starts a service with one subscription on `pool`, and stops it after the last job.
+    /// Starts a service with one subscription on `pool`, and stops it at the end of the run.
     fn run_peer(
         pool: Pool<Self>,
-        workload: Workload,
         load: Load,
         handler: Handler,
     ) -> impl Future<Output = Result<(), String>> + Send;
@@ -89,7 +85,6 @@ macro_rules! database {
         impl Database for $driver {
             async fn run_peer(
                 pool: Pool<Self>,
-                workload: Workload,
                 load: Load,
                 handler: Handler,
             ) -> Result<(), String> {
@@ -97,31 +92,30 @@ macro_rules! database {
                 let service = Service {
                     handler: handler.clone(),
                 };
-                let broker = SqlxBroker::new(pool).poll_interval(POLL_INTERVAL);
+                let broker = SqlxBroker::new(pool).poll_interval(load.poll_interval);
                 RustStream::new(AppInfo::new("bench", "1.0.0"))
                     .on_startup(async move |()| Ok::<_, Infallible>(service))
-                    .with_broker(broker, |scope| match (workload, batch) {
-                        (Workload::RowLock, None) => {
+                    .with_broker(broker, |scope| match (load.strategy, batch) {
+                        (ClaimStrategy::RowLock, None) => {
                             scope.include(locked);
                         }
-                        (Workload::RowLock, Some(size)) => {
+                        (ClaimStrategy::RowLock, Some(size)) => {
                             scope.include(locked_batch.batch(size));
                         }
-                        (Workload::Lease, None) => {
+                        (ClaimStrategy::Lease, None) => {
                             scope.include(leased);
                         }
-                        (Workload::Lease, Some(size)) => {
+                        (ClaimStrategy::Lease, Some(size)) => {
                             scope.include(leased_batch.batch(size));
                         }
-                        (Workload::Advisory, None) => {
+                        (ClaimStrategy::Advisory, None) => {
                             scope.include(advisory);
                         }
-                        (Workload::Advisory, Some(size)) => {
+                        (ClaimStrategy::Advisory, Some(size)) => {
                             scope.include(advisory_batch.batch(size));
                         }
-                        _ => unreachable!("ruststream-sqlx has no workload {workload:?}"),
                     })
-                    .run_until(handler.finished())
+                    .run_until(handler.shutdown.requested())
                     .await
                     .map_err(|error| error.to_string())
             }
