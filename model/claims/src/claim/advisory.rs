@@ -104,6 +104,8 @@ struct HeldLock<H: Host> {
     session: Pooled<H>,
     key: Arc<str>,
     local: Option<KeyGuard>,
+    /// Whether a handler was given the connection, and so may have taken locks of its own.
+    was_lent: bool,
 }
 
 impl<H: Host> Shared<H> {
@@ -135,6 +137,9 @@ impl<H: Host> Shared<H> {
                 result.is_ok_and(|result| is_true(&result))
             }
         };
+        if confirmed && !held.was_lent {
+            held.session.record_unlocked();
+        }
         let HeldLock { session, local, .. } = held;
         // Release the key before the connection: the connection's next user may try to lock it.
         drop(local);
@@ -349,6 +354,7 @@ impl<H: Host> Advisory<H> {
             session,
             key: Arc::clone(key),
             local,
+            was_lent: false,
         };
         let mut params = shared.params();
         params.id = Some(id);
@@ -485,6 +491,7 @@ impl<H: Host> AdvisoryDelivery<H> {
             let begin = Begin::new(self.shared.dialect, isolation);
             let begun = begin.send(&mut *held.session).await;
             begun.map_err(ClaimError::Database)?;
+            held.was_lent = true;
             self.transaction = Some(held);
         }
         match &mut self.transaction {

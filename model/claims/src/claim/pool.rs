@@ -37,6 +37,8 @@ struct Inner<H: Host> {
 pub(crate) struct HostPool<H: Host> {
     /// Returns a reusable connection to the underlying pool.
     pub(crate) recycle: fn(H::Session),
+    /// Tells a connection that it holds no advisory lock, so `recycle` need not release any.
+    pub(crate) record_unlocked: fn(&mut H::Session),
     /// Returns whether connecting would wait for a connection to be released.
     pub(crate) is_exhausted: fn(&H) -> bool,
 }
@@ -143,6 +145,15 @@ impl<H: Host> Pooled<H> {
     /// Marks the connection to be closed instead of reused, even if it is put back.
     pub(super) fn close_when_dropped(&mut self) {
         self.tainted = true;
+    }
+
+    /// Records that the server has confirmed the release of every advisory lock of the connection.
+    pub(super) fn record_unlocked(&mut self) {
+        if let Some(host_pool) = &self.pool.host_pool
+            && let Some(session) = &mut self.session
+        {
+            (host_pool.record_unlocked)(session);
+        }
     }
 
     /// Returns the connection to the pool. It must have no open transaction, locks or statements in

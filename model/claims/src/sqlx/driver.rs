@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
-use rowlock_codec::command::{command_tag, has_command};
 use rowlock_model::{
     BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value, sql_text,
 };
 use sqlx::error::{BoxDynError, DatabaseError};
 use sqlx::{Column as _, Database, Either, Row as _, TypeInfo, ValueRef};
 
+use super::script::Script;
 use super::state::SessionState;
 
 /// A sqlx database that the library supports: `Postgres`, `MySql` or `Sqlite`. This trait is sealed.
@@ -71,15 +71,18 @@ pub(super) fn convert_error<DB: Driver>(error: sqlx::Error) -> DbError {
 pub(super) async fn execute<DB: Driver>(
     connection: &mut DB::Connection,
     state: &mut SessionState,
-    sql: &str,
+    script: &Script,
     args: &[Value],
 ) -> Result<QueryResult, DbError> {
-    if statements(sql, state.dialect).len() > 1 {
+    if script.commands.len() > 1 {
         let message = "cannot execute multiple statements; use `batch_execute`";
         return Err(DbError::new(ErrorClass::Invalid, "42601", message));
     }
-    let args = (!args.is_empty()).then_some(args);
-    let mut batch = run::<DB>(connection, state, sql, args).await?;
+    // Not every statement can be prepared, so one without arguments is sent as text. The exception
+    // is a claim, which a worker repeats so often that planning it each time is a large cost.
+    let is_claim = script.commands.iter().any(|command| command.is_claim);
+    let args = (is_claim || !args.is_empty()).then_some(args);
+    let mut batch = run::<DB>(connection, state, script, args).await?;
     match batch.error {
         Some(error) => Err(error),
         None => {
@@ -89,26 +92,20 @@ pub(super) async fn execute<DB: Driver>(
     }
 }
 
-fn statements(sql: &str, dialect: Dialect) -> Vec<&str> {
-    let mut statements = sql_text::statements_verbatim(sql, dialect);
-    statements.retain(|statement| has_command(statement, dialect));
-    statements
-}
-
 /// Sends one request, reads the whole response and updates `state`. An error from the server is
 /// part of the result, unless it ends the session.
 pub(super) async fn run<DB: Driver>(
     connection: &mut DB::Connection,
     state: &mut SessionState,
-    sql: &str,
+    script: &Script,
     args: Option<&[Value]>,
 ) -> Result<BatchResult, DbError> {
     if state.is_broken {
         return Err(DbError::connection_lost("the connection was lost"));
     }
-    let statements = statements(sql, state.dialect);
-    let mut response = DB::send(connection, sql, args)?;
-    for statement in &statements {
+    let statements = &script.commands;
+    let mut response = DB::send(connection, &script.sql, args)?;
+    for statement in statements {
         state.record_sent(statement);
     }
     let mut batch = BatchResult::default();
@@ -121,9 +118,9 @@ pub(super) async fn run<DB: Driver>(
                 // A `CALL` has several results, so there can be more results than statements. The
                 // extra ones are attributed to the last statement.
                 let statement = statements.get(batch.replies.len()).or(statements.last());
-                let statement = statement.copied().unwrap_or_default();
-                let mut tag = command_tag(statement, state.dialect);
-                if state.record_success(statement) {
+                let mut tag =
+                    statement.map_or_else(Arc::default, |command| Arc::clone(&command.tag));
+                if statement.is_some_and(|command| state.record_success(command)) {
                     tag = "ROLLBACK".into();
                 }
                 // For a statement that does not write, SQLite repeats the row count of the most

@@ -43,6 +43,7 @@ mod driver;
 mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod script;
 mod session;
 #[cfg(feature = "sqlite")]
 mod sqlite;
@@ -56,6 +57,7 @@ use rowlock_model::{DbError, Dialect, Elapsed, Host, Session, Task, Value};
 use sqlx::Transaction;
 
 use crate::claim::{ClaimError, HostPool, LeaseDelivery, Pool, Settlement};
+use script::ScriptCache;
 
 pub use driver::Driver;
 pub use session::{SqlxSession, TransactionSession};
@@ -66,6 +68,7 @@ pub struct SqlxHost<DB: Driver> {
     pool: sqlx::Pool<DB>,
     name: Arc<str>,
     dialect: Dialect,
+    scripts: ScriptCache,
 }
 
 impl<DB: Driver> Clone for SqlxHost<DB> {
@@ -74,6 +77,7 @@ impl<DB: Driver> Clone for SqlxHost<DB> {
             pool: self.pool.clone(),
             name: Arc::clone(&self.name),
             dialect: self.dialect,
+            scripts: self.scripts.clone(),
         }
     }
 }
@@ -90,6 +94,7 @@ impl<DB: Driver> SqlxHost<DB> {
             pool,
             name: name.into(),
             dialect: DB::DIALECT,
+            scripts: ScriptCache::default(),
         };
         if host.dialect == Dialect::MySql {
             let mut session = host.connect().await?;
@@ -114,6 +119,7 @@ impl<DB: Driver> SqlxHost<DB> {
         let max = self.pool.options().get_max_connections() as usize;
         let host_pool = HostPool {
             recycle: SqlxSession::release,
+            record_unlocked: SqlxSession::record_unlocked,
             is_exhausted: Self::is_exhausted,
         };
         Pool::with_host_pool(self.clone(), max, Some(host_pool))
@@ -134,7 +140,11 @@ impl<DB: Driver> Host for SqlxHost<DB> {
     async fn connect(&self) -> Result<SqlxSession<DB>, DbError> {
         let connection = self.pool.acquire().await;
         let connection = connection.map_err(driver::convert_error::<DB>)?;
-        Ok(SqlxSession::new(connection, self.dialect))
+        Ok(SqlxSession::new(
+            connection,
+            self.dialect,
+            self.scripts.clone(),
+        ))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this host is not simulated")]

@@ -1,5 +1,8 @@
 //! Sessions on a pooled connection and on a borrowed transaction.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rowlock_model::{
@@ -7,11 +10,12 @@ use rowlock_model::{
 };
 use sqlx::Transaction;
 use sqlx::pool::PoolConnection;
-use tokio::sync::oneshot;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
 use super::driver::{self, Driver, convert_error};
+use super::script::{Script, ScriptCache};
 use super::state::SessionState;
 use crate::transaction::reject_transaction_control;
 
@@ -47,8 +51,8 @@ impl<DB: Driver> Drop for Checkout<DB> {
 #[derive(Debug)]
 enum Owner<DB: Driver> {
     Session(Checkout<DB>),
-    /// The connection is with the Tokio task that runs the latest request. The task hands it back
-    /// as its result.
+    /// The connection is with the Tokio task that finishes a request whose future was dropped. The
+    /// task hands it back as its result.
     Task(RequestTask<DB>),
     /// The connection is closed.
     Nobody,
@@ -84,24 +88,82 @@ impl<DB: Driver> Owner<DB> {
     }
 }
 
+/// The connection after a request and the request's result, or `None` if the session is closed.
+type Completion<DB, T> = Option<(Checkout<DB>, T)>;
+
+/// A request in progress. It runs in the task of its caller, which is cheaper than a task of its
+/// own, and moves to a new task only if it is dropped before it has finished.
+struct Request<'s, DB: Driver, T: 'static> {
+    owner: &'s mut Owner<DB>,
+    /// The rest of the work, which owns the connection.
+    unfinished: Option<BoxFuture<'static, Completion<DB, T>>>,
+}
+
+impl<DB: Driver, T> Future for Request<'_, DB, T> {
+    type Output = Option<T>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        // Take the future, so that a panic in it closes the connection and does not spawn it.
+        let mut future = self
+            .unfinished
+            .take()
+            .expect("the request has not finished");
+        let Poll::Ready(completion) = future.poll_unpin(context) else {
+            self.unfinished = Some(future);
+            return Poll::Pending;
+        };
+        Poll::Ready(completion.map(|(checkout, result)| {
+            *self.owner = Owner::Session(checkout);
+            result
+        }))
+    }
+}
+
+impl<DB: Driver, T> Drop for Request<'_, DB, T> {
+    fn drop(&mut self) {
+        if let Some(future) = self.unfinished.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let task = future.map(|completion| completion.map(|(checkout, _)| checkout));
+            *self.owner = Owner::Task(RequestTask(runtime.spawn(task.in_current_span())));
+        }
+    }
+}
+
 /// A [`Session`] on a connection from a sqlx pool.
 ///
-/// Each request runs in a Tokio task, so dropping its future neither cancels the statement nor
-/// interrupts the driver. Dropping the session closes the connection. To return it to the pool, call
-/// [`release`](Self::release).
+/// If the future of a request is dropped, a Tokio task finishes the request, so the statement is not
+/// canceled and the driver is not interrupted. Dropping the session closes the connection. To return
+/// it to the pool, call [`release`](Self::release).
 #[derive(Debug)]
 pub struct SqlxSession<DB: Driver> {
     dialect: Dialect,
     owner: Owner<DB>,
+    scripts: ScriptCache,
 }
 
 impl<DB: Driver> SqlxSession<DB> {
-    pub(super) fn new(connection: PoolConnection<DB>, dialect: Dialect) -> Self {
+    pub(super) fn new(
+        connection: PoolConnection<DB>,
+        dialect: Dialect,
+        scripts: ScriptCache,
+    ) -> Self {
         let owner = Owner::Session(Checkout {
             connection: Some(connection),
             state: SessionState::new(dialect, TransactionStatus::Idle),
         });
-        SqlxSession { dialect, owner }
+        SqlxSession {
+            dialect,
+            owner,
+            scripts,
+        }
+    }
+
+    /// Records that the session holds no advisory lock, so `release` need not unlock any.
+    pub(super) fn record_unlocked(&mut self) {
+        if let Owner::Session(checkout) = &mut self.owner {
+            checkout.state.may_hold_locks = false;
+        }
     }
 
     /// Returns the connection to the sqlx pool if it is clean, and closes it otherwise.
@@ -127,35 +189,33 @@ impl<DB: Driver> SqlxSession<DB> {
             Dialect::Postgres => "SELECT pg_advisory_unlock_all()",
             _ => "SELECT RELEASE_ALL_LOCKS()",
         };
+        let unlock = self.scripts.get(unlock, self.dialect);
         tokio::spawn(async move {
             let (connection, state) = checkout.parts();
-            let unlocked = driver::execute::<DB>(connection, state, unlock, &[]).await;
+            let unlocked = driver::execute::<DB>(connection, state, &unlock, &[]).await;
             if unlocked.is_ok() {
                 checkout.return_to_pool();
             }
         });
     }
 
-    /// Calls `run` with the connection in a new Tokio task, after all earlier requests have
-    /// finished, and waits for its result. The task starts when this future is first polled, and
-    /// continues even if this future is dropped.
+    /// Calls `run` with the connection after all earlier requests have finished, and waits for its
+    /// result. Once this future has been polled, the request continues even if the future is dropped.
     async fn request<T: Send + 'static>(
         &mut self,
         run: impl FnOnce(&mut Checkout<DB>) -> BoxFuture<'_, Result<T, DbError>> + Send + 'static,
     ) -> Result<T, DbError> {
         let mut previous = self.owner.take();
-        let (sender, receiver) = oneshot::channel();
-        let task = async move {
+        let future = async move {
             let mut checkout = previous.take_when_idle().await?;
-            // The caller may have stopped waiting.
-            let _ = sender.send(run(&mut checkout).await);
-            Some(checkout)
+            let result = run(&mut checkout).await;
+            Some((checkout, result))
         };
-        self.owner = Owner::Task(RequestTask(tokio::spawn(task.in_current_span())));
-        if let Some(checkout) = self.owner.take_when_idle().await {
-            self.owner = Owner::Session(checkout);
-        }
-        receiver.await.unwrap_or_else(|_| Err(closed()))
+        let request = Request {
+            owner: &mut self.owner,
+            unfinished: Some(future.boxed()),
+        };
+        request.await.unwrap_or_else(|| Err(closed()))
     }
 }
 
@@ -169,20 +229,20 @@ impl<DB: Driver> Session for SqlxSession<DB> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let sql = sql.to_owned();
+        let script = self.scripts.get(sql, self.dialect);
         let args = args.to_vec();
         self.request(move |checkout| {
             let (connection, state) = checkout.parts();
-            async move { driver::execute::<DB>(connection, state, &sql, &args).await }.boxed()
+            async move { driver::execute::<DB>(connection, state, &script, &args).await }.boxed()
         })
         .await
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        let sql = sql.to_owned();
+        let script = self.scripts.get(sql, self.dialect);
         self.request(move |checkout| {
             let (connection, state) = checkout.parts();
-            async move { driver::run::<DB>(connection, state, &sql, None).await }.boxed()
+            async move { driver::run::<DB>(connection, state, &script, None).await }.boxed()
         })
         .await
     }
@@ -230,12 +290,14 @@ impl<DB: Driver> Session for TransactionSession<'_, DB> {
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         reject_transaction_control(sql, self.dialect())?;
-        driver::execute::<DB>(self.connection, &mut self.state, sql, args).await
+        let script = Script::new(sql, self.dialect());
+        driver::execute::<DB>(self.connection, &mut self.state, &script, args).await
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         reject_transaction_control(sql, self.dialect())?;
-        driver::run::<DB>(self.connection, &mut self.state, sql, None).await
+        let script = Script::new(sql, self.dialect());
+        driver::run::<DB>(self.connection, &mut self.state, &script, None).await
     }
 
     /// Does nothing, because the connection is borrowed.

@@ -4,17 +4,9 @@
 //! A statement with unknown effects is assumed to have changed the session. At worst, the
 //! connection is then closed instead of reused, and the pool opens a new one.
 
-use rowlock_codec::command::{leading_tokens, tokens};
 use rowlock_model::{DbError, Dialect, TransactionStatus};
 
-/// The functions that acquire a lock for the rest of the session.
-const SESSION_LOCKS: [&str; 5] = [
-    "get_lock",
-    "pg_advisory_lock",
-    "pg_advisory_lock_shared",
-    "pg_try_advisory_lock",
-    "pg_try_advisory_lock_shared",
-];
+use super::script::Command;
 
 /// What the statements so far have done to a connection.
 #[derive(Debug)]
@@ -50,10 +42,10 @@ impl SessionState {
         self.transaction == TransactionStatus::Idle && !self.is_broken && !self.is_altered
     }
 
-    /// Records that `sql` was sent, and so may have changed the session's state or taken an
+    /// Records that `command` was sent, and so may have changed the session's state or taken an
     /// advisory lock. A statement can have these effects even if it fails.
-    pub(super) fn record_sent(&mut self, sql: &str) {
-        let words = leading_tokens(sql, self.dialect, 2);
+    pub(super) fn record_sent(&mut self, command: &Command) {
+        let words = &command.words;
         let word = |index: usize| words.get(index).map_or("", String::as_str);
         let is_harmless = match word(0) {
             "SELECT" | "INSERT" | "UPDATE" | "DELETE" | "REPLACE" | "MERGE" | "WITH" | "VALUES"
@@ -64,19 +56,15 @@ impl SessionState {
             "SET" => matches!(word(1), "TRANSACTION" | "CONSTRAINTS"),
             _ => false,
         };
-        self.is_altered |= !is_harmless;
-        for token in tokens(sql, self.dialect) {
-            let is = |name: &str| token.eq_ignore_ascii_case(name);
-            self.may_hold_locks |= SESSION_LOCKS.into_iter().any(is);
-            self.is_altered |= is("set_config") || is("pg_settings");
-        }
+        self.is_altered |= !is_harmless || command.changes_setting;
+        self.may_hold_locks |= command.takes_session_lock;
     }
 
     /// Records a statement that succeeded. Returns whether it ended a failed transaction, which
     /// PostgreSQL rolls back even on `COMMIT`.
-    pub(super) fn record_success(&mut self, sql: &str) -> bool {
+    pub(super) fn record_success(&mut self, command: &Command) -> bool {
         use TransactionStatus::{Failed, Idle, InTransaction};
-        let words = leading_tokens(sql, self.dialect, 5);
+        let words = &command.words;
         let has = |word: &str| words.iter().any(|w| w == word);
         let verb = words.first().map_or("", String::as_str);
         let ends = matches!(verb, "COMMIT" | "END" | "ROLLBACK" | "ABORT") && !has("TO");
@@ -114,8 +102,9 @@ mod tests {
     fn is_clean_after(dialect: Dialect, script: &str) -> bool {
         let mut state = SessionState::new(dialect, TransactionStatus::Idle);
         for sql in script.split(';') {
-            state.record_sent(sql);
-            state.record_success(sql);
+            let command = Command::new(sql, dialect);
+            state.record_sent(&command);
+            state.record_success(&command);
         }
         state.is_clean()
     }

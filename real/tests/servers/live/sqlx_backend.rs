@@ -262,5 +262,20 @@ async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
         let round = advisory_round(&by_key, 1, &Settlement::Ack).await?;
         assert_eq!(round.settled, settled);
     }
+    if dialect == Dialect::Postgres {
+        let prepared = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'LOCKED'";
+        assert_eq!(scalar(host, prepared).await, Some(Value::Int(1)));
+
+        // Unlocking the job's key does not prove that its handler has left no other lock.
+        scalar(host, NEW_JOB).await;
+        let mut delivery = by_key.claim(1).await?.remove(0);
+        let session = delivery.transaction(None).await?;
+        session
+            .execute("SELECT pg_advisory_lock(7003)", &[])
+            .await?;
+        delivery.settle(Settlement::Ack).await?;
+        let was_held = scalar(host, "SELECT pg_advisory_unlock(7003)").await;
+        assert_eq!(was_held, Some(Value::Bool(false)));
+    }
     Ok(())
 }
