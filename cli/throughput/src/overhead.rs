@@ -59,17 +59,22 @@ impl Overhead {
         let first = requests.partition_point(|request| request.sent < from);
         let end = requests.partition_point(|request| request.sent < to);
 
-        // The recorded arguments fit again, because the new queue has the same rows.
-        Run::new(database, &recorder, load).await?;
-        let mut sessions = BTreeMap::new();
-        replay(&recorder.host, &mut sessions, &requests[..first]).await?;
-        let started = Instant::now();
-        replay(&recorder.host, &mut sessions, &requests[first..end]).await?;
-        let bare = started.elapsed();
-        replay(&recorder.host, &mut sessions, &requests[end..]).await?;
-
         let commits_in = |requests: &[Request]| commits(requests.iter().map(|r| r.sql.as_str()));
         let commits = commits_in(&requests[..end]) - commits_in(&requests[..first]);
+
+        // The recorded arguments fit again, because the new queue has the same rows.
+        Run::new(database, &recorder, load).await?;
+        // Use a task, as the worker does. A caller of `block_on` takes longer to be woken.
+        let bare = tokio::spawn(async move {
+            let mut sessions = BTreeMap::new();
+            replay(&recorder.host, &mut sessions, &requests[..first]).await?;
+            let started = Instant::now();
+            replay(&recorder.host, &mut sessions, &requests[first..end]).await?;
+            let elapsed = started.elapsed();
+            let rest = replay(&recorder.host, &mut sessions, &requests[end..]).await;
+            rest.map(|()| elapsed)
+        });
+        let bare = bare.await.map_err(|error| error.to_string())??;
         Ok(Some(Overhead {
             round_trips: (end - first) as f64 / jobs as f64,
             commits: commits as f64 / jobs as f64,
