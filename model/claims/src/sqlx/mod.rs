@@ -138,7 +138,9 @@ impl<DB: Driver> Host for SqlxHost<DB> {
     type Task<T: Send + 'static> = TokioTask<T>;
 
     async fn connect(&self) -> Result<SqlxSession<DB>, DbError> {
-        let connection = self.pool.acquire().await;
+        // This future is large, and an unoptimized build copies it into the frame of every caller,
+        // which can overflow the stack.
+        let connection = Box::pin(self.pool.acquire()).await;
         let connection = connection.map_err(driver::convert_error::<DB>)?;
         Ok(SqlxSession::new(
             connection,
