@@ -84,7 +84,7 @@ fn check(database: Explorer, timestamp: &str, strategy: ClaimStrategy, batch_ack
     database
         .setup(format!(
             "CREATE TABLE job (id int PRIMARY KEY, attempt int DEFAULT 1, locked_until {timestamp});
-             INSERT INTO job (id) VALUES (1), (2), (3);"
+             INSERT INTO job (id) VALUES (1), (2), (3), (4);"
         ))
         .process("worker", move |worker| work(worker, strategy, batch_ack))
         .sessions(2)
@@ -96,7 +96,7 @@ fn check(database: Explorer, timestamp: &str, strategy: ClaimStrategy, batch_ack
             "SELECT id FROM job WHERE locked_until IS NOT NULL",
         )
         .sometimes(
-            "one job is left",
+            "the last job of the first claim is left",
             "SELECT min(id) FROM job HAVING min(id) = 3",
         )
         .assert_holds();
@@ -110,6 +110,7 @@ fn shutdown_settles_finished_jobs_and_releases_the_rest() {
         (ClaimStrategy::RowLock, false),
         (ClaimStrategy::RowLock, true),
         (ClaimStrategy::Advisory, false),
+        (ClaimStrategy::Advisory, true),
     ] {
         let postgres = Explorer::new(rowlock_embedded::postgres());
         check(postgres, "timestamptz", strategy, batch_ack);

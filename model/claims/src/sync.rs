@@ -196,6 +196,11 @@ impl Semaphore {
         taken.then_some(Permit(self))
     }
 
+    /// Returns whether a task is waiting for a permit.
+    pub fn has_waiters(&self) -> bool {
+        self.state.with(|state| !state.queue.is_empty())
+    }
+
     fn release(&self) {
         let woken = self.state.with(SemaphoreState::release);
         if let Some(waker) = woken {

@@ -6,7 +6,8 @@
 //! | `key` | `"{id}"` | the lock key template; `{column}` is replaced by the row's value |
 //! | `probe` | `true` | whether to skip candidates whose key is locked |
 //! | `clock` | `"host"` | or `"database"` |
-//! | `limit` | 1 | rows per claim; each row needs its own session |
+//! | `limit` | 1 | rows per claim; in a single round, each row needs its own session |
+//! | `batch_ack` | `false` | whether rows that share a session are acknowledged together |
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | invariants that are not checked |
@@ -15,13 +16,13 @@
 //! Its steps are `choose`, `lock`, `take`, then `ack` or the configured settlement, and `unlock`.
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, Pool, Settlement, Table, advisory_round,
+    Advisory, AdvisoryOptions, ClaimError, Pool, Settlement, Table, WorkerOptions,
 };
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::Session;
 
 use super::ActorError;
-use super::lease::next_round;
+use super::lease::run_rounds;
 use super::params::Params;
 
 /// The configuration of the actor.
@@ -29,7 +30,7 @@ use super::params::Params;
 struct Config {
     table: Table,
     options: Options,
-    limit: u32,
+    round: WorkerOptions,
     settlement: Settlement,
 }
 
@@ -51,7 +52,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
             without_probe: !params.flag("probe", true)?,
             mutation: params.mutation()?,
         },
-        limit: params.number("limit", 1)?,
+        round: params.worker_options()?,
         settlement: params.settlement()?,
     };
     let rounds = params.rounds()?;
@@ -60,7 +61,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// Runs one round. The local state is the number of rounds left.
+/// Runs the rounds up to the worker's next pause. The local state is the number of rounds left.
 async fn step(
     worker: Worker,
     left: Option<u32>,
@@ -77,8 +78,5 @@ async fn step(
         ..AdvisoryOptions::default()
     };
     let queue = Advisory::open(pool, dialect, config.table, options)?;
-    next_round(
-        left,
-        advisory_round(&queue, config.limit, &config.settlement).await,
-    )
+    run_rounds(&queue, config.settlement, &config.round, left).await
 }

@@ -16,13 +16,14 @@
 //! | `mutation` | | a deliberate bug; see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `poll` (which sends no statement), `claim`, then `ack` or the configured
-//! settlement. The library's background tasks add `extend` and `release`.
+//! settlement. The library's background tasks add `extend` and `release`. On PostgreSQL, the step
+//! `ack-claim` ends one round and begins the next.
 
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    ClaimError, JobQueue, Lease, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats,
-    Settlement, Shutdown, Table, TokenRule, WorkerOptions,
+    ClaimError, Handler, Job, JobQueue, Lease, LeaseDuration, LeaseOptions, Pool, Progress,
+    Recovery, Settlement, Shutdown, Table, TokenRule, WorkerOptions,
 };
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Host, Session};
@@ -69,7 +70,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     }))
 }
 
-/// Runs one round. The local state is the number of rounds left.
+/// Runs the rounds up to the worker's next pause. The local state is the number of rounds left.
 async fn step(
     worker: Worker,
     left: Option<u32>,
@@ -82,27 +83,56 @@ async fn step(
     worker.host.sleep(Duration::ZERO).await;
     let pool = Pool::with_sessions(worker.host, worker.sessions);
     let queue = Lease::open(pool, dialect, config.table, config.options)?;
-    next_round(
-        left,
-        queue
-            .round(&config.settlement, &config.round, &Shutdown::new())
-            .await,
-    )
+    if left == Some(1) {
+        return run_rounds(&queue, config.settlement, &config.round, left).await;
+    }
+    let handler = SlowHandler {
+        host: queue.host().clone(),
+        settlement: config.settlement,
+    };
+    run_rounds(&queue, handler, &config.round, left).await
 }
 
-/// Decides whether to run another round.
-pub(super) fn next_round(
+/// A handler during which any time can pass. Without it, the next claim would always use the time
+/// at which the previous claim returned.
+struct SlowHandler<H> {
+    host: H,
+    settlement: Settlement,
+}
+
+impl<H: Host> Handler for SlowHandler<H> {
+    async fn handle(&self, _job: &Job) -> Settlement {
+        self.host.name_step("handle");
+        self.host.sleep(Duration::ZERO).await;
+        self.settlement
+    }
+}
+
+/// Runs up to `left` rounds as `run_worker` does, until that function would pause. Then decides
+/// whether the process continues.
+pub(super) async fn run_rounds(
+    queue: &impl JobQueue,
+    handler: impl Handler,
+    options: &WorkerOptions,
     left: Option<u32>,
-    round: Result<RoundStats, ClaimError>,
 ) -> Result<Control<Option<u32>>, ClaimError> {
-    let found = match round {
-        Ok(round) => round.claimed > 0,
-        Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-        Err(_) => true,
+    let shutdown = Shutdown::new();
+    let mut progress = Progress {
+        rounds_left: left,
+        ..Progress::default()
     };
-    Ok(match left {
-        None if found => Control::Again(None),
-        Some(left @ 2..) => Control::Again(Some(left - 1)),
-        _ => Control::Done,
-    })
+    // A single advisory round has other statements than the loop, and they must be checked too.
+    let result = if left == Some(1) {
+        progress.rounds_left = Some(0);
+        queue.round(&handler, options, &shutdown).await.map(drop)
+    } else {
+        queue
+            .rounds(&handler, options, &shutdown, &mut progress)
+            .await
+    };
+    match (result, progress.rounds_left) {
+        (Err(error), _) if error.recovery() == Recovery::GiveUp => Err(error),
+        (Ok(()), None) | (_, Some(0)) => Ok(Control::Done),
+        (_, left) => Ok(Control::Again(left)),
+    }
 }

@@ -16,14 +16,13 @@
 //! | `mutation` | | an injected bug, see [`rowlock_claims::claim::Mutation`] |
 
 use rowlock_claims::claim::{
-    ClaimError, ClaimIsolation, JobQueue, Pool, RowLock, RowLockOptions, Settlement, Shutdown,
-    Table, WorkerOptions,
+    ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, WorkerOptions,
 };
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session};
 
 use super::ActorError;
-use super::lease::next_round;
+use super::lease::run_rounds;
 use super::params::Params;
 
 /// The parsed parameters of the actor.
@@ -68,7 +67,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     ))
 }
 
-/// Runs one round. The local state is the number of remaining rounds.
+/// Runs the rounds up to the worker's next pause. The local state is the number of remaining rounds.
 async fn step(
     worker: Worker,
     remaining: Option<u32>,
@@ -77,10 +76,5 @@ async fn step(
     let dialect = worker.sessions[0].dialect();
     let pool = Pool::with_sessions(worker.host, worker.sessions);
     let queue = RowLock::open(pool, dialect, config.table, config.options)?;
-    next_round(
-        remaining,
-        queue
-            .round(&config.settlement, &config.round, &Shutdown::new())
-            .await,
-    )
+    run_rounds(&queue, config.settlement, &config.round, remaining).await
 }

@@ -16,6 +16,8 @@
 //! microseconds), followed by `settled` (id, settlement), or by `left` if the worker gave the job
 //! up without a confirmed settlement.
 
+mod rounds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +64,11 @@ pub struct AdvisoryOptions {
 }
 
 /// A job queue that claims rows with advisory locks.
+///
+/// [`run_worker`](super::run_worker) holds the keys of all its jobs, at most 100, on one connection.
+/// This requires a key that contains the id column, a database other than SQLite, and that
+/// [`AdvisoryOptions::without_probe`] is not set. Otherwise each job has its own connection, as it
+/// always has with [`claim`](Self::claim) and in a single round.
 pub struct Advisory<H: Host> {
     shared: Arc<Shared<H>>,
 }
@@ -72,6 +79,7 @@ struct Shared<H: Host> {
     statements: AdvisoryStatements,
     options: AdvisoryOptions,
     table: Table,
+    sql_options: SqlOptions,
     state: Lock<State<H>>,
 }
 
@@ -81,6 +89,8 @@ struct State<H: Host> {
     /// The connections that hold the locks of claimed jobs, each with the `number` of the
     /// `AdvisoryDelivery` that it belongs to.
     held: Vec<(u64, HeldLock<H>)>,
+    /// The connections that hold all keys of a worker, while a handler of that worker runs.
+    parked: Vec<(u64, Pooled<H>)>,
     next: u64,
     /// The number of jobs that are claimed and not yet finished. This can exceed the length of
     /// `held`, because a job whose handler has begun a transaction keeps its connection itself.
@@ -92,6 +102,7 @@ impl<H: Host> Default for State<H> {
         State {
             closed: false,
             held: Vec::new(),
+            parked: Vec::new(),
             next: 0,
             in_flight: 0,
         }
@@ -156,11 +167,34 @@ impl<H: Host> Shared<H> {
 
 /// Returns whether a result is a single true value. `NULL` counts as false.
 pub(super) fn is_true(result: &QueryResult) -> bool {
-    match result.scalar() {
-        Some(Value::Bool(yes)) => *yes,
-        Some(value) => value.as_int() == Some(1),
-        None => false,
+    result.scalar().is_some_and(is_true_value)
+}
+
+fn is_true_value(value: &Value) -> bool {
+    match value {
+        Value::Bool(yes) => *yes,
+        value => value.as_int() == Some(1),
     }
+}
+
+/// The id of a row, and the key of its advisory lock.
+type Candidate = (Value, Arc<str>);
+
+/// Reads the result of the query for claimable rows.
+fn read_candidates(result: &QueryResult) -> Result<Vec<Candidate>, ClaimError> {
+    let candidate = |row: &rowlock_model::Row| {
+        let key = row.get(1).and_then(Value::as_str);
+        match (row.first(), key) {
+            (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),
+            _ => Err(ClaimError::InvalidData(
+                "the query for claimable jobs returned a row without an id, or with an \
+                 advisory lock key that is not text; check the columns in \
+                 `Table::advisory_lock`"
+                    .into(),
+            )),
+        }
+    };
+    result.rows.iter().map(candidate).collect()
 }
 
 /// The outcome of trying to claim one candidate row.
@@ -199,6 +233,7 @@ impl<H: Host> Advisory<H> {
                 statements,
                 options,
                 table,
+                sql_options,
                 state: Lock::default(),
             }),
         })
@@ -277,7 +312,7 @@ impl<H: Host> Advisory<H> {
         &self,
         session: &mut Option<Pooled<H>>,
         limit: u32,
-    ) -> Result<Vec<(Value, Arc<str>)>, ClaimError> {
+    ) -> Result<Vec<Candidate>, ClaimError> {
         let shared = &self.shared;
         let Some(connection) = session else {
             return Ok(Vec::new());
@@ -308,19 +343,7 @@ impl<H: Host> Advisory<H> {
                 return Err(ClaimError::Database(error));
             }
         };
-        let candidate = |row: &rowlock_model::Row| {
-            let key = row.get(1).and_then(Value::as_str);
-            match (row.first(), key) {
-                (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),
-                _ => Err(ClaimError::InvalidData(
-                    "the query for claimable jobs returned a row without an id, or with an \
-                     advisory lock key that is not text; check the columns in \
-                     `Table::advisory_lock`"
-                        .into(),
-                )),
-            }
-        };
-        result.rows.iter().map(candidate).collect()
+        read_candidates(&result)
     }
 
     /// Tries to lock a candidate's key without blocking, then claims the row if it is still
@@ -416,7 +439,10 @@ impl<H: Host> Advisory<H> {
     pub fn close(&self) {
         let held = self.shared.state.with(|state| {
             state.closed = true;
-            std::mem::take(&mut state.held)
+            (
+                std::mem::take(&mut state.held),
+                std::mem::take(&mut state.parked),
+            )
         });
         drop(held);
     }

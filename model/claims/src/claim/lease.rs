@@ -18,6 +18,7 @@
 //! * `left` (id, operation), when the worker gave the job up without a confirmed settlement
 
 mod batch;
+mod rounds;
 
 use std::sync::Arc;
 
@@ -187,10 +188,15 @@ impl<H: Host> Lease<H> {
     /// effect. If it did, its rows become claimable again when their leases expire.
     pub async fn claim(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
         let span = claim_span(ClaimStrategy::Lease, &self.shared.table, limit);
-        traced(span, self.claim_jobs(limit)).await
+        traced(span, self.claim_jobs(limit, None)).await
     }
 
-    async fn claim_jobs(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
+    /// Claims up to `limit` rows, and only those with an id above `after` if that is given.
+    async fn claim_jobs(
+        &self,
+        limit: u32,
+        after: Option<Value>,
+    ) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.closed.with(|closed| *closed) {
             return Err(ClaimError::Closed);
@@ -207,6 +213,7 @@ impl<H: Host> Lease<H> {
         };
         let mut params = shared.params(now);
         params.limit = i64::from(limit);
+        params.after = after;
         let claimed = self.run_claim(&mut session, &params).await;
         let jobs = match claimed {
             Ok(jobs) => {
@@ -223,6 +230,14 @@ impl<H: Host> Lease<H> {
                 return Err(error);
             }
         };
+        Ok(self.deliver(jobs, &params))
+    }
+
+    /// Starts to track the leases that a claim with `params` has committed.
+    fn deliver(&self, jobs: Vec<Job>, params: &Params) -> Vec<LeaseDelivery<H>> {
+        let shared = &self.shared;
+        let host = shared.pool.host();
+        let now = params.now_micros;
         let deliver = |job: Job| {
             let token = shared.token(&job, params.expiry_micros);
             let slot = shared.slots.insert(job.id().clone(), token);
@@ -237,7 +252,14 @@ impl<H: Host> Lease<H> {
                 unsettled: true,
             }
         };
-        Ok(jobs.into_iter().map(deliver).collect())
+        jobs.into_iter().map(deliver).collect()
+    }
+
+    fn claim_statements(&self, params: &Params) -> &LeaseClaim {
+        match params.after {
+            None => &self.shared.statements.claim,
+            Some(_) => &self.shared.statements.resumed_claim,
+        }
     }
 
     fn is_single_statement(&self) -> bool {
@@ -255,7 +277,7 @@ impl<H: Host> Lease<H> {
     ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
         if let (true, LeaseClaim::Single(claim)) =
-            (self.is_single_statement(), &shared.statements.claim)
+            (self.is_single_statement(), self.claim_statements(params))
         {
             let result = shared.exec(session, "claim", claim, params).await;
             let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
@@ -269,6 +291,16 @@ impl<H: Host> Lease<H> {
         let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
         let begun = begin.send(&mut **session).await;
         begun.map_err(ClaimError::Database)?;
+        self.claim_and_commit(session, params).await
+    }
+
+    /// Leases rows in the transaction that is open on `session`, and commits it.
+    async fn claim_and_commit(
+        &self,
+        session: &mut Pooled<H>,
+        params: &Params,
+    ) -> Result<Vec<Job>, ClaimError> {
+        let shared = &self.shared;
         let jobs = match self.select_rows(session, params).await {
             Ok(jobs) => jobs,
             Err(error) => return Err(ClaimError::Database(error)),
@@ -277,7 +309,7 @@ impl<H: Host> Lease<H> {
             || Ok(Vec::new()),
             |result| Job::from_result(&result, &shared.table, shared.fence.as_ref()),
         )?;
-        let jobs = match &shared.statements.claim {
+        let jobs = match self.claim_statements(params) {
             LeaseClaim::Single(_) => jobs,
             LeaseClaim::Stamped { stamp, .. } => {
                 let stamped = if jobs.is_empty() {
@@ -352,7 +384,7 @@ impl<H: Host> Lease<H> {
                 return Ok(None);
             }
         }
-        let statement = match &shared.statements.claim {
+        let statement = match self.claim_statements(params) {
             LeaseClaim::Single(claim) => claim,
             LeaseClaim::Stamped { lock, .. } => lock,
         };

@@ -29,6 +29,7 @@ mod keys;
 mod lease;
 #[cfg(any(test, feature = "mutations"))]
 mod mutation;
+mod pass;
 mod pool;
 mod row_lock;
 mod settle;
@@ -59,8 +60,8 @@ pub use table::{ClaimStrategy, DeclarationError, Table, TimestampType};
 pub use token::{Clock, LeaseDuration, Token, TokenRule};
 pub use version::{Version, check_server};
 pub use worker::{
-    Handler, JobQueue, RoundStats, WorkerOptions, WorkerStats, advisory_round, lease_round,
-    row_lock_round, run_worker,
+    Handler, JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats, advisory_round,
+    lease_round, row_lock_round, run_worker,
 };
 
 #[cfg(not(any(test, feature = "mutations")))]

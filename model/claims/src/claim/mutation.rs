@@ -52,11 +52,23 @@ pub enum Mutation {
     /// Advisory strategy: returns the connection to the pool even if the unlock failed, so an idle
     /// connection may keep holding the lock.
     IgnoreUnlock,
+    /// Lease strategy on PostgreSQL: a worker's statement claims the next jobs first, and then
+    /// waits for the rows of the finished jobs. Two workers whose leases have expired deadlock if
+    /// each claims the other's job.
+    ClaimBeforeAck,
+    /// Advisory strategy on PostgreSQL: a worker's next claim does not exclude the finished jobs
+    /// that it is about to acknowledge. Their keys are its own, so it claims them again.
+    ClaimFinished,
+    /// Row-lock strategy: a worker assumes that its next transaction has begun although the commit
+    /// of the previous one failed. Its next claim then runs in autocommit mode and keeps no lock.
+    NoBeginAfterFailedCommit,
+    /// A worker always resumes after its last id, so it never sees a lower id again.
+    NeverRestart,
 }
 
 impl Mutation {
     /// All deliberate bugs, each with the name by which a test's scenario file (TOML) selects it.
-    pub const NAMED: [(&'static str, Mutation); 15] = [
+    pub const NAMED: [(&'static str, Mutation); 19] = [
         ("settle-without-token", Mutation::SettleWithoutToken),
         ("extend-without-token", Mutation::ExtendWithoutToken),
         ("claim-without-lease", Mutation::ClaimWithoutLease),
@@ -75,6 +87,13 @@ impl Mutation {
         ("take-without-check", Mutation::TakeWithoutCheck),
         ("unlock-before-settle", Mutation::UnlockBeforeSettle),
         ("ignore-unlock", Mutation::IgnoreUnlock),
+        ("claim-before-ack", Mutation::ClaimBeforeAck),
+        ("claim-finished", Mutation::ClaimFinished),
+        (
+            "no-begin-after-failed-commit",
+            Mutation::NoBeginAfterFailedCommit,
+        ),
+        ("never-restart", Mutation::NeverRestart),
     ];
 
     /// Returns the name by which a test's scenario file (TOML) selects this deliberate bug.

@@ -101,15 +101,20 @@ impl<H: Host> Pool<H> {
     /// # Errors
     /// Returns the error from connecting.
     pub async fn try_acquire(&self) -> Result<Option<Pooled<H>>, DbError> {
-        if let Some(host_pool) = &self.inner.host_pool
-            && (host_pool.is_exhausted)(&self.inner.host)
-        {
+        if self.is_in_demand() {
             return Ok(None);
         }
         match self.inner.permits.try_acquire() {
             Some(permit) => self.open(permit).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Returns whether another task may be waiting for a connection.
+    pub(super) fn is_in_demand(&self) -> bool {
+        let host_pool = self.inner.host_pool.as_ref();
+        self.inner.permits.has_waiters()
+            || host_pool.is_some_and(|pool| (pool.is_exhausted)(&self.inner.host))
     }
 
     async fn open(&self, permit: Permit<'_>) -> Result<Pooled<H>, DbError> {

@@ -9,6 +9,8 @@
 //! `settled` (id, settlement) once the job's outcome is committed, or by `left` (id, reason) if the
 //! job is released without one.
 
+mod rounds;
+
 use std::sync::Arc;
 
 use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
@@ -168,10 +170,17 @@ impl<H: Host> RowLock<H> {
     /// No row stays locked after an error.
     pub async fn claim(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let span = claim_span(ClaimStrategy::RowLock, &self.shared.table, limit);
-        traced(span, self.claim_jobs(limit)).await
+        traced(span, self.claim_jobs(limit, None, None)).await
     }
 
-    async fn claim_jobs(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
+    /// Claims up to `limit` rows, and only those with an id above `after` if that is given. The claim
+    /// runs in the transaction `begun`, or else in a new one.
+    async fn claim_jobs(
+        &self,
+        limit: u32,
+        after: Option<Value>,
+        begun: Option<OpenTransaction<H>>,
+    ) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.options.undo_unless_acked && limit > 1 {
             return Err(ClaimError::Declaration(DeclarationError::Invalid(
@@ -180,12 +189,11 @@ impl<H: Host> RowLock<H> {
                     .into(),
             )));
         }
-        let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        let mut open = OpenTransaction {
-            session,
-            release: None,
+        let mut open = match begun {
+            Some(open) => open,
+            None => self.begin().await?,
         };
-        let claimed = self.lock_rows(&mut open, limit).await;
+        let claimed = self.lock_rows(&mut open, limit, after).await;
         match claimed {
             Ok(jobs) if !jobs.is_empty() => Ok(Some(RowLockBatch {
                 shared: Arc::clone(shared),
@@ -206,16 +214,32 @@ impl<H: Host> RowLock<H> {
         }
     }
 
+    /// Begins a transaction on a connection from the pool.
+    async fn begin(&self) -> Result<OpenTransaction<H>, ClaimError> {
+        let shared = &self.shared;
+        let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
+        let mut open = OpenTransaction {
+            session,
+            release: None,
+        };
+        shared.pool.host().name_step("begin");
+        if let Err(error) = shared.begin.send(&mut *open.session).await {
+            let error = ClaimError::Database(error);
+            open.roll_back_after(&error).await;
+            return Err(error);
+        }
+        Ok(open)
+    }
+
     async fn lock_rows(
         &self,
         open: &mut OpenTransaction<H>,
         limit: u32,
+        after: Option<Value>,
     ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
-        shared.pool.host().name_step("begin");
-        let begun = shared.begin.send(&mut *open.session).await;
-        begun.map_err(ClaimError::Database)?;
         let mut params = shared.params();
+        params.after = after;
         params.limit = i64::from(limit);
         if let Some(guard) = &shared.statements.guard {
             // From here on the session may hold the FIFO queue's lock, even if the statement fails,
@@ -238,7 +262,10 @@ impl<H: Host> RowLock<H> {
                 return Ok(Vec::new());
             }
         }
-        let claim = &shared.statements.claim;
+        let claim = match params.after {
+            None => &shared.statements.claim,
+            Some(_) => &shared.statements.resumed_claim,
+        };
         let result = open
             .exec(
                 Phase::Claim,

@@ -139,6 +139,26 @@ impl Job {
     }
 }
 
+/// Splits the result of a statement that both acknowledges and claims jobs. Returns the
+/// acknowledged ids, and leaves the claimed rows in `result`. The last column, which tells the two
+/// kinds of rows apart, is removed.
+pub(super) fn split_acknowledged(result: &mut QueryResult) -> Vec<Value> {
+    let mut acknowledged = Vec::new();
+    let mut claimed = Vec::new();
+    for row in result.rows.iter() {
+        match &row[..] {
+            [id, .., Value::Bool(true)] => acknowledged.push(id.clone()),
+            [values @ .., _] => claimed.push(Row::from(values)),
+            [] => {}
+        }
+    }
+    result.rows = claimed.into();
+    if let [columns @ .., _] = &result.columns[..] {
+        result.columns = columns.into();
+    }
+    acknowledged
+}
+
 /// Sorts jobs into claim order using SQLite's comparison rules. SQLite's `UPDATE .. RETURNING`
 /// returns rows in arbitrary order.
 pub(super) fn sort_in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job> {

@@ -49,6 +49,10 @@ pub(super) enum Arg {
     BatchExpiry(usize),
     /// The fencing token of this worker's claim of the row at this index in a batch.
     BatchFence(usize),
+    /// The advisory key at this index in a batch.
+    BatchKey(usize),
+    /// The id after which a claim resumes.
+    After,
 }
 
 /// A SQL statement and the meaning of each of its placeholders, in order.
@@ -79,6 +83,8 @@ pub(super) struct Params {
     pub(super) queue_key: Option<Arc<str>>,
     pub(super) batch_ids: Vec<Value>,
     pub(super) batch_tokens: Vec<Token>,
+    pub(super) batch_keys: Vec<Arc<str>>,
+    pub(super) after: Option<Value>,
 }
 
 impl Params {
@@ -125,6 +131,8 @@ impl Params {
             Arg::DeadGroup => self.dead_group.clone().unwrap_or(Value::Null),
             Arg::Key => self.key.clone().map_or(Value::Null, Value::Text),
             Arg::QueueKey => self.queue_key.clone().map_or(Value::Null, Value::Text),
+            Arg::After => self.after.clone().unwrap_or(Value::Null),
+            Arg::BatchKey(row) => Value::Text(Arc::clone(&self.batch_keys[row])),
             Arg::BatchId(row) => self.batch_ids[row].clone(),
             Arg::BatchExpiry(row) => self.timestamp(self.batch_tokens[row].expiry_micros),
             Arg::BatchFence(row) => self.batch_tokens[row].fence.map_or(Value::Null, Value::Int),

@@ -1,5 +1,6 @@
 //! The worker loop. Each round claims jobs, runs a handler on them and settles them, that is,
-//! stores the outcomes that the handler returned.
+//! stores the outcomes that the handler returned. Each strategy implements its rounds in its own
+//! module `rounds`.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tracing::{Instrument, debug, info, info_span};
 
 use super::advisory::Advisory;
 use super::error::{ClaimError, Recovery};
-use super::lease::{Lease, LeaseDelivery};
+use super::lease::Lease;
 use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
 use super::shutdown::Shutdown;
@@ -34,14 +35,18 @@ pub struct WorkerOptions {
     /// The maximum number of rows per claim. Defaults to 1.
     pub limit: u32,
     /// Acknowledges the jobs of a claim together, after the last handler has returned. A crash then
-    /// repeats all of those handlers instead of one. The advisory strategy ignores this, because
-    /// each of its jobs has its own connection. See [`LeaseDelivery::ack_batch`] and
+    /// repeats all of those handlers instead of one. The advisory strategy ignores this where each
+    /// job has its own connection, as [`Advisory`] describes. See
+    /// [`LeaseDelivery::ack_batch`](super::LeaseDelivery::ack_batch) and
     /// [`RowLockBatch::ack_batch`](super::RowLockBatch::ack_batch).
     ///
     /// The worker does not retry after a transient error from the acknowledgment, such as a
     /// deadlock. It releases every finished job of the batch, so their handlers run again.
     pub batch_ack: bool,
     /// The pause after a claim that failed or found no job. Defaults to one second.
+    ///
+    /// A busy worker resumes after the last id that it has claimed, and returns to the lowest id
+    /// once per interval. A job with a lower id, such as a retried one, can wait that much longer.
     pub poll_interval: Duration,
 }
 
@@ -70,14 +75,29 @@ pub struct RoundStats {
     pub released: u32,
 }
 
-impl RoundStats {
+/// Counts of the jobs that a worker has processed, summed over all its claims. [`RoundStats`] has
+/// the counts for a single claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct WorkerStats {
+    /// The number of rows claimed, which is the sum of the other counts.
+    pub claimed: u64,
+    /// The number of rows for which the outcome that the handler returned was stored.
+    pub settled: u64,
+    /// The number of rows that another worker took over, or whose outcome was not stored or is not
+    /// known to have been. They may be delivered again.
+    pub redelivered: u64,
+    /// The number of rows that were released at shutdown without running their handler.
+    pub released: u64,
+}
+
+impl WorkerStats {
     /// Counts rows after an attempt to store the outcomes of `settled` handled rows, and to release
     /// `released` unhandled ones. If the attempt failed with a recoverable error, all of them count
     /// as `redelivered`. An unrecoverable error is returned.
-    fn record(
+    pub(super) fn record(
         &mut self,
-        settled: u32,
-        released: u32,
+        settled: u64,
+        released: u64,
         result: Result<(), ClaimError>,
     ) -> Result<(), ClaimError> {
         match result {
@@ -92,19 +112,47 @@ impl RoundStats {
     }
 }
 
-/// Counts of the jobs that a worker has processed, summed over all its claims. [`RoundStats`] has
-/// the counts for a single claim.
+/// What a worker has done so far, and how many more rounds it may run. By default, the number of
+/// rounds is not limited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct WorkerStats {
-    /// The number of rows claimed, which is the sum of the other counts.
-    pub claimed: u64,
-    /// The number of rows for which the outcome that the handler returned was stored.
-    pub settled: u64,
-    /// The number of rows that another worker took over, or whose outcome was not stored or is not
-    /// known to have been. They may be delivered again.
-    pub redelivered: u64,
-    /// The number of rows that were released at shutdown without running their handler.
-    pub released: u64,
+pub struct Progress {
+    /// The number of claims that the worker may still make, or `None` for no limit.
+    pub rounds_left: Option<u32>,
+    /// The jobs that the worker has processed.
+    pub stats: WorkerStats,
+}
+
+impl Progress {
+    /// Returns the progress of a worker that runs only one round.
+    pub(super) fn single_round() -> Progress {
+        Progress {
+            rounds_left: Some(1),
+            ..Progress::default()
+        }
+    }
+
+    /// Returns the counts of a [single round](Self::single_round), which cannot exceed its limit.
+    pub(super) fn round_stats(&self) -> RoundStats {
+        RoundStats {
+            claimed: self.stats.claimed as u32,
+            settled: self.stats.settled as u32,
+            redelivered: self.stats.redelivered as u32,
+            released: self.stats.released as u32,
+        }
+    }
+
+    pub(super) fn has_next_round(&self, shutdown: &Shutdown) -> bool {
+        self.rounds_left != Some(0) && !shutdown.is_requested()
+    }
+
+    /// Uses up one round, or returns false if the worker must stop.
+    pub(super) fn start_round(&mut self, shutdown: &Shutdown) -> bool {
+        let starts = self.has_next_round(shutdown);
+        if starts && let Some(left) = &mut self.rounds_left {
+            *left -= 1;
+        }
+        starts
+    }
 }
 
 /// A queue that a worker can process: a [`Lease`], [`RowLock`] or [`Advisory`] queue.
@@ -127,6 +175,46 @@ pub trait JobQueue: Sync {
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> impl Future<Output = Result<RoundStats, ClaimError>> + Send;
+
+    /// Runs rounds until the queue has no job, shutdown is requested, or `progress` has no round
+    /// left. This is what [`run_worker`] does between two pauses.
+    ///
+    /// It is faster than calling [`round`](Self::round) repeatedly, because the acknowledgment that
+    /// ends a round shares a commit or a request with the start of the next round, and because a
+    /// claim resumes where the previous one ended. No job is in flight when it returns.
+    ///
+    /// # Errors
+    /// Same as [`round`](Self::round). `progress` is updated after an error too.
+    fn rounds(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+        progress: &mut Progress,
+    ) -> impl Future<Output = Result<(), ClaimError>> + Send {
+        separate_rounds(self, handler, options, shutdown, progress)
+    }
+}
+
+/// Implements [`JobQueue::rounds`] with rounds that share nothing.
+pub(super) async fn separate_rounds(
+    queue: &(impl JobQueue + ?Sized),
+    handler: &impl Handler,
+    options: &WorkerOptions,
+    shutdown: &Shutdown,
+    progress: &mut Progress,
+) -> Result<(), ClaimError> {
+    while progress.start_round(shutdown) {
+        let round = queue.round(handler, options, shutdown).await?;
+        if round.claimed == 0 {
+            break;
+        }
+        progress.stats.claimed += u64::from(round.claimed);
+        progress.stats.settled += u64::from(round.settled);
+        progress.stats.redelivered += u64::from(round.redelivered);
+        progress.stats.released += u64::from(round.released);
+    }
+    Ok(())
 }
 
 /// Processes jobs, one at a time, until shutdown is requested.
@@ -147,19 +235,18 @@ pub async fn run_worker(
     options: &WorkerOptions,
     shutdown: &Shutdown,
 ) -> Result<WorkerStats, ClaimError> {
-    let mut total = WorkerStats::default();
+    let mut progress = Progress::default();
     while !shutdown.is_requested() {
-        match queue.round(handler, options, shutdown).await {
-            Ok(round) if round.claimed > 0 => {
-                total.claimed += u64::from(round.claimed);
-                total.settled += u64::from(round.settled);
-                total.redelivered += u64::from(round.redelivered);
-                total.released += u64::from(round.released);
-            }
+        match queue
+            .rounds(handler, options, shutdown, &mut progress)
+            .await
+        {
             Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-            Ok(_) | Err(_) => shutdown.sleep(queue.host(), options.poll_interval).await,
+            _ if shutdown.is_requested() => {}
+            _ => shutdown.sleep(queue.host(), options.poll_interval).await,
         }
     }
+    let total = progress.stats;
     info!(
         total.settled,
         total.redelivered, total.released, "worker stopped"
@@ -168,7 +255,7 @@ pub async fn run_worker(
 }
 
 /// Runs the handler on a job, inside a `tracing` span that names the job.
-async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
+pub(super) async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
     let span = info_span!("handle", job = %job.id(), attempt = job.attempt());
     let handled = async {
         let settlement = handler.handle(job).await;
@@ -176,115 +263,6 @@ async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
         settlement
     };
     handled.instrument(span).await
-}
-
-impl<H: Host> JobQueue for Lease<H> {
-    type Host = H;
-
-    fn host(&self) -> &H {
-        self.pool().host()
-    }
-
-    async fn round(
-        &self,
-        handler: &impl Handler,
-        options: &WorkerOptions,
-        shutdown: &Shutdown,
-    ) -> Result<RoundStats, ClaimError> {
-        let mut round = RoundStats::default();
-        let mut waiting = self.claim(options.limit).await?.into_iter();
-        round.claimed = waiting.len() as u32;
-        let mut finished = Vec::new();
-        // Do not return at an unrecoverable error, because the jobs in `finished` must still be
-        // acknowledged.
-        let mut outcome = Ok(());
-        while outcome.is_ok()
-            && !shutdown.is_requested()
-            && let Some(mut delivery) = waiting.next()
-        {
-            if delivery.is_lost() {
-                round.redelivered += 1;
-                continue;
-            }
-            match handle(handler, delivery.job()).await {
-                Settlement::Ack if options.batch_ack => finished.push(delivery),
-                settlement => outcome = round.record(1, 0, delivery.settle(settlement).await),
-            }
-        }
-        for result in LeaseDelivery::ack_batch(&mut finished).await {
-            outcome = outcome.and(round.record(1, 0, result));
-        }
-        for mut delivery in waiting {
-            outcome = outcome.and(round.record(0, 1, delivery.retry().await));
-        }
-        outcome.map(|()| round)
-    }
-}
-
-impl<H: Host> JobQueue for RowLock<H> {
-    type Host = H;
-
-    fn host(&self) -> &H {
-        self.pool().host()
-    }
-
-    async fn round(
-        &self,
-        handler: &impl Handler,
-        options: &WorkerOptions,
-        shutdown: &Shutdown,
-    ) -> Result<RoundStats, ClaimError> {
-        let mut round = RoundStats::default();
-        let Some(mut batch) = self.claim(options.limit).await? else {
-            return Ok(round);
-        };
-        round.claimed = batch.jobs().len() as u32;
-        let mut handled = 0;
-        let result = async {
-            let mut finished = Vec::new();
-            while handled < batch.jobs().len() && !shutdown.is_requested() {
-                match handle(handler, &batch.jobs()[handled]).await {
-                    Settlement::Ack if options.batch_ack => finished.push(handled),
-                    settlement => batch.settle(handled, settlement).await?,
-                }
-                handled += 1;
-            }
-            batch.ack_batch(&finished).await?;
-            batch.commit().await
-        }
-        .await;
-        let handled = handled as u32;
-        round.record(handled, round.claimed - handled, result)?;
-        Ok(round)
-    }
-}
-
-impl<H: Host> JobQueue for Advisory<H> {
-    type Host = H;
-
-    fn host(&self) -> &H {
-        self.pool().host()
-    }
-
-    async fn round(
-        &self,
-        handler: &impl Handler,
-        options: &WorkerOptions,
-        shutdown: &Shutdown,
-    ) -> Result<RoundStats, ClaimError> {
-        let mut round = RoundStats::default();
-        let deliveries = self.claim(options.limit).await?;
-        round.claimed = deliveries.len() as u32;
-        for mut delivery in deliveries {
-            if shutdown.is_requested() {
-                round.record(0, 1, delivery.settle(Settlement::Retry).await)?;
-            } else {
-                let settlement = handle(handler, delivery.job()).await;
-                round.record(1, 0, delivery.settle(settlement).await)?;
-            }
-        }
-        Ok(round)
-    }
 }
 
 /// Claims up to `limit` rows once and runs `handler` on them, with the default worker options and

@@ -291,6 +291,11 @@ impl Begin {
         Begin { sql, is_script }
     }
 
+    /// Returns the statement or statements that begin the transaction.
+    pub(crate) fn sql(&self) -> &str {
+        &self.sql
+    }
+
     /// Begins the transaction on `session`.
     pub(crate) async fn send<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         if !self.is_script {

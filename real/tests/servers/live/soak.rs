@@ -44,6 +44,7 @@ pub(crate) fn all() -> Vec<Soak> {
         ("lease", ClaimStrategy::Lease),
         ("lease_batch", ClaimStrategy::Lease),
         ("advisory", ClaimStrategy::Advisory),
+        ("advisory_batch", ClaimStrategy::Advisory),
     ];
     let mut soaks = Vec::new();
     for deep in [false, true] {

@@ -5,8 +5,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use libtest_mimic::Trial;
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, Lease, LeaseDelivery, LeaseOptions, RowLock,
-    RowLockOptions, Settlement, Table, advisory_round, row_lock_round,
+    Advisory, AdvisoryOptions, ClaimError, JobQueue, Lease, LeaseDelivery, LeaseOptions, Progress,
+    RowLock, RowLockOptions, Settlement, Shutdown, Table, WorkerOptions, advisory_round,
+    row_lock_round,
 };
 use rowlock_claims::query::query;
 use rowlock_claims::sqlx::{Driver, SqlxHost, SqlxSession, TransactionSession};
@@ -21,18 +22,19 @@ use sqlx::{Connection, MySql, Postgres, Sqlite};
 
 use super::{NO_TIMEOUT, TestResult, block_on, mariadb, shared_server};
 
-const TESTS: [&str; 6] = [
+const TESTS: [&str; 7] = [
     "portable_checks",
     "ack_in_a_transaction",
     "clean_connections_only",
     "cancellation",
     "lock_strategies",
     "batch_ack",
+    "worker_loop",
 ];
 
 pub(super) fn trials(dialect: Dialect) -> Vec<Trial> {
     let applies = |test: &&str| match *test {
-        "clean_connections_only" | "lock_strategies" => dialect != Dialect::Sqlite,
+        "clean_connections_only" | "lock_strategies" | "worker_loop" => dialect != Dialect::Sqlite,
         _ => true,
     };
     let trial = |test| {
@@ -106,6 +108,13 @@ async fn run<DB: Driver>(
         }
         "cancellation" => cancellation(&host).await?,
         "batch_ack" => batch_ack(&host).await?,
+        "worker_loop" => {
+            // A worker keeps its connection only if the pool has another one.
+            let pool = PoolOptions::<DB>::new().acquire_timeout(NO_TIMEOUT);
+            let pool = pool.connect_with(options).await?;
+            worker_loop(&SqlxHost::new("loop", pool.clone()).await?).await?;
+            pool.close().await;
+        }
         _ => lock_strategies(&host).await?,
     }
     // This would hang if the library had kept a connection.
@@ -276,6 +285,57 @@ async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
         delivery.settle(Settlement::Ack).await?;
         let was_held = scalar(host, "SELECT pg_advisory_unlock(7003)").await;
         assert_eq!(was_held, Some(Value::Bool(false)));
+    }
+    Ok(())
+}
+
+/// Runs consecutive rounds of each strategy on a table whose IDs are UUIDs.
+async fn worker_loop<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+    let table = Table::new("typed", "id").uuid_id().attempt("attempt");
+    let leased = table.clone().locked_until("lease");
+    let keyed = table.clone().advisory_lock("loop-{id}");
+    let pool = host.claim_pool();
+    let dialect = host.dialect();
+    drain(RowLock::open(
+        pool.clone(),
+        dialect,
+        table,
+        RowLockOptions::default(),
+    )?)
+    .await?;
+    drain(Lease::open(
+        pool.clone(),
+        dialect,
+        leased,
+        LeaseOptions::default(),
+    )?)
+    .await?;
+    drain(Advisory::open(
+        pool,
+        dialect,
+        keyed,
+        AdvisoryOptions::default(),
+    )?)
+    .await
+}
+
+async fn drain<DB: Driver>(queue: impl JobQueue<Host = SqlxHost<DB>>) -> TestResult {
+    for (limit, batch_ack) in [(1, false), (2, false), (2, true)] {
+        for last_digit in ["1", "2", "3", "4", "5"] {
+            scalar(queue.host(), &NEW_JOB.replace('1', last_digit)).await;
+        }
+        let options = WorkerOptions {
+            limit,
+            batch_ack,
+            poll_interval: NO_TIMEOUT,
+        };
+        let mut progress = Progress::default();
+        queue
+            .rounds(&Settlement::Ack, &options, &Shutdown::new(), &mut progress)
+            .await?;
+        assert_eq!((progress.stats.claimed, progress.stats.settled), (5, 5));
+        let jobs = scalar(queue.host(), "SELECT count(*) FROM typed").await;
+        assert_eq!(jobs, Some(Value::Int(0)));
     }
     Ok(())
 }

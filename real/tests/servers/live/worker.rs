@@ -2,20 +2,19 @@
 //!
 //! Before each action it prints one line to standard output, so the parent knows which phase it was
 //! in when it was killed: `connected BACKEND`, `claiming`, `handling ID`, `settling ID`, then
-//! `settled ID` or `unsure ID`. It exits when its standard input is closed.
+//! `settled ID`. It exits when its standard input is closed.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Job, KeyTable, Lease, LeaseDelivery,
-    LeaseDuration, LeaseOptions, Mutation, Pool, Recovery, RowLock, RowLockOptions, Settlement,
-    Table,
+    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Handler, Job, JobQueue, Lease,
+    LeaseDuration, LeaseOptions, Mutation, Pool, RowLock, RowLockOptions, Settlement, Shutdown,
+    Table, WorkerOptions, run_worker,
 };
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Value};
 use rowlock_real::{
@@ -156,7 +155,7 @@ fn report(line: &str) {
     println!("{line}");
 }
 
-/// A live host that reports each new connection.
+/// A live host that reports each new connection, each claim and each settled job.
 #[derive(Clone)]
 struct ReportingHost(LiveHost);
 
@@ -203,46 +202,87 @@ impl Host for ReportingHost {
     fn process_name(&self) -> Arc<str> {
         self.0.process_name()
     }
+
+    fn name_step(&self, name: &str) {
+        // A claim that also acknowledges belongs to both phases, so it counts for either of them.
+        let also_acknowledges = matches!(name, "ack-claim" | "choose");
+        if name == "claim" || (also_acknowledges && self.random().is_multiple_of(2)) {
+            report("claiming");
+        }
+    }
+
+    fn emit(&self, name: &str, values: &[Value]) {
+        if name == "settled" && values[1].as_str() == Some("ack") {
+            report(&format!("settled {}", values[0]));
+        }
+    }
 }
 
 /// The main function of the child process.
 pub(crate) fn run(config: &str) {
     let config = WorkerConfig::parse(config).expect("the worker configuration is valid");
-    let stop = Arc::new(AtomicBool::new(false));
-    let stop_flag = Arc::clone(&stop);
+    block_on(open_and_serve(&config)).expect("the worker can recover from every error");
+}
+
+/// The maximum number of rows per claim.
+const LIMIT: u32 = 2;
+
+async fn open_and_serve(config: &WorkerConfig) -> Result<(), ClaimError> {
+    let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
+    let pool = Pool::new(host, config.tasks * LIMIT as usize);
+    let dialect = config.dialect;
+    let table = config.table();
+    let mutation = config.mutation;
+    match config.strategy {
+        ClaimStrategy::RowLock => {
+            let options = RowLockOptions {
+                mutation,
+                ..RowLockOptions::default()
+            };
+            serve(RowLock::open(pool, dialect, table, options)?, config).await
+        }
+        ClaimStrategy::Lease => {
+            let options = LeaseOptions {
+                lease: LeaseDuration::new(config.lease),
+                mutation,
+                ..LeaseOptions::default()
+            };
+            serve(Lease::open(pool, dialect, table, options)?, config).await
+        }
+        ClaimStrategy::Advisory => {
+            let options = AdvisoryOptions {
+                mutation,
+                ..AdvisoryOptions::default()
+            };
+            serve(Advisory::open(pool, dialect, table, options)?, config).await
+        }
+    }
+}
+
+/// Runs the tasks of the process on `queue` until standard input is closed.
+async fn serve(
+    queue: impl JobQueue<Host = ReportingHost>,
+    config: &WorkerConfig,
+) -> Result<(), ClaimError> {
+    let shutdown = Shutdown::new();
+    let signal = shutdown.clone();
     std::thread::spawn(move || {
         // Returns when the parent closes the pipe or dies.
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        stop_flag.store(true, Ordering::Relaxed);
+        signal.request();
     });
-    block_on(async {
-        let keys = KeyTable::new();
-        let queue = Queue::open(&config, keys).expect("the table description is valid");
-        let queue = Arc::new(queue);
-        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
-        let tasks = (0..config.tasks).map(|_| {
-            let queue = Arc::clone(&queue);
-            let host = host.clone();
-            let stop = Arc::clone(&stop);
-            let handler = config.handler_duration;
-            let batch_ack = config.batch_ack;
-            tokio::spawn(async move {
-                let work = Work { host, handler };
-                while !stop.load(Ordering::Relaxed) {
-                    report("claiming");
-                    match queue.round(&work, batch_ack).await {
-                        Ok(0) => tokio::time::sleep(Duration::from_millis(3)).await,
-                        Ok(_) => {}
-                        Err(error) if error.recovery() == Recovery::GiveUp => panic!("{error}"),
-                        Err(error) => report(&format!("failed {error}")),
-                    }
-                }
-            })
-        });
-        for task in tasks.collect::<Vec<_>>() {
-            task.await.expect("a worker's task does not panic");
-        }
-    });
+    let work = Work {
+        host: queue.host().clone(),
+        handler: config.handler_duration,
+    };
+    let options = WorkerOptions {
+        limit: LIMIT,
+        batch_ack: config.batch_ack,
+        // Long enough for several rounds, so that some claims resume and others do not.
+        poll_interval: Duration::from_millis(30),
+    };
+    let tasks = (0..config.tasks).map(|_| run_worker(&queue, &work, &options, &shutdown));
+    futures_util::future::try_join_all(tasks).await.map(drop)
 }
 
 /// A job handler that only sleeps.
@@ -251,137 +291,13 @@ struct Work {
     handler: Duration,
 }
 
-impl Work {
-    async fn handle(&self, job: &Job) {
+impl Handler for Work {
+    async fn handle(&self, job: &Job) -> Settlement {
         report(&format!("handling {}", job.id()));
         let half = self.handler / 2;
         let random = self.host.random() % (half.as_micros() as u64 + 1);
         self.host.sleep(half + Duration::from_micros(random)).await;
         report(&format!("settling {}", job.id()));
+        Settlement::Ack
     }
-}
-
-/// A queue with any claim strategy.
-enum Queue {
-    RowLock(RowLock<ReportingHost>),
-    Lease(Lease<ReportingHost>),
-    Advisory(Advisory<ReportingHost>),
-}
-
-/// The maximum number of rows per claim.
-const LIMIT: u32 = 2;
-
-impl Queue {
-    fn open(config: &WorkerConfig, keys: KeyTable) -> Result<Queue, ClaimError> {
-        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
-        let pool = Pool::new(host, config.tasks * LIMIT as usize);
-        let dialect = config.dialect;
-        let table = config.table();
-        let mutation = config.mutation;
-        Ok(match config.strategy {
-            ClaimStrategy::RowLock => {
-                let options = RowLockOptions {
-                    mutation,
-                    ..RowLockOptions::default()
-                };
-                Queue::RowLock(RowLock::open(pool, dialect, table, options)?)
-            }
-            ClaimStrategy::Lease => {
-                let options = LeaseOptions {
-                    lease: LeaseDuration::new(config.lease),
-                    mutation,
-                    ..LeaseOptions::default()
-                };
-                Queue::Lease(Lease::open(pool, dialect, table, options)?)
-            }
-            ClaimStrategy::Advisory => {
-                let options = AdvisoryOptions {
-                    keys,
-                    mutation,
-                    ..AdvisoryOptions::default()
-                };
-                Queue::Advisory(Advisory::open(pool, dialect, table, options)?)
-            }
-        })
-    }
-
-    /// Claims, handles and settles a batch of rows. Returns the number of rows claimed.
-    async fn round(&self, work: &Work, batch_ack: bool) -> Result<usize, ClaimError> {
-        match self {
-            Queue::RowLock(queue) if batch_ack => {
-                let Some(mut batch) = queue.claim(LIMIT).await? else {
-                    return Ok(0);
-                };
-                let ids: Vec<Value> = batch.jobs().iter().map(|job| job.id().clone()).collect();
-                for job in batch.jobs() {
-                    work.handle(job).await;
-                }
-                let result = match batch.ack_batch(&Vec::from_iter(0..ids.len())).await {
-                    Ok(()) => batch.commit().await,
-                    Err(error) => Err(error),
-                };
-                report_settlement(&ids, result)?;
-                Ok(ids.len())
-            }
-            Queue::Lease(queue) if batch_ack => {
-                let mut deliveries = queue.claim(LIMIT).await?;
-                for delivery in &deliveries {
-                    work.handle(delivery.job()).await;
-                }
-                let results = LeaseDelivery::ack_batch(&mut deliveries).await;
-                for (delivery, result) in deliveries.iter().zip(results) {
-                    report_settlement(std::slice::from_ref(delivery.job().id()), result)?;
-                }
-                Ok(deliveries.len())
-            }
-            Queue::RowLock(queue) => {
-                let Some(mut batch) = queue.claim(LIMIT).await? else {
-                    return Ok(0);
-                };
-                let ids: Vec<Value> = batch.jobs().iter().map(|job| job.id().clone()).collect();
-                for index in 0..ids.len() {
-                    work.handle(&batch.jobs()[index]).await;
-                    if let Err(error) = batch.settle(index, Settlement::Ack).await {
-                        report_settlement(&ids, Err(error))?;
-                        return Ok(ids.len());
-                    }
-                }
-                report_settlement(&ids, batch.commit().await)?;
-                Ok(ids.len())
-            }
-            Queue::Lease(queue) => {
-                let deliveries = queue.claim(LIMIT).await?;
-                let claimed = deliveries.len();
-                for mut delivery in deliveries {
-                    work.handle(delivery.job()).await;
-                    let id = delivery.job().id().clone();
-                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
-                }
-                Ok(claimed)
-            }
-            Queue::Advisory(queue) => {
-                let deliveries = queue.claim(LIMIT).await?;
-                let claimed = deliveries.len();
-                for mut delivery in deliveries {
-                    work.handle(delivery.job()).await;
-                    let id = delivery.job().id().clone();
-                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
-                }
-                Ok(claimed)
-            }
-        }
-    }
-}
-
-/// Reports the outcome of a settlement for each row. Fatal errors are propagated.
-fn report_settlement(ids: &[Value], result: Result<(), ClaimError>) -> Result<(), ClaimError> {
-    let word = match result {
-        Ok(()) => "settled",
-        Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-        Err(_) => "unsure",
-    };
-    for id in ids {
-        report(&format!("{word} {id}"));
-    }
-    Ok(())
 }

@@ -18,7 +18,7 @@ use crate::claim::trace::traced;
 use crate::retry::Begin;
 
 /// The label of the batch statement in the model checker's schedules and reports.
-const STEP: &str = "ack-batch";
+pub(super) const STEP: &str = "ack-batch";
 
 /// The result of a statement that acknowledges a batch of jobs, when that result is known.
 enum BatchOutcome {
@@ -49,7 +49,7 @@ impl<H: Host> LeaseDelivery<H> {
             let (batch, rest) = deliveries.split_at_mut(batch_len(deliveries));
             match batch {
                 [only] => results.push(only.ack().await),
-                _ => results.extend(ack_together(batch).await),
+                _ => results.extend(ack_together(batch, None).await),
             }
             deliveries = rest;
         }
@@ -72,8 +72,11 @@ fn batch_len<H: Host>(deliveries: &[LeaseDelivery<H>]) -> usize {
 }
 
 /// Acknowledges several leased jobs with one statement, and returns the result for each. The jobs
-/// must be distinct rows of one queue.
-async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(), ClaimError>> {
+/// must be distinct rows of one queue. `failed` is the error of an attempt that was already made.
+pub(super) async fn ack_together<H: Host>(
+    batch: &mut [LeaseDelivery<H>],
+    failed: Option<ClaimError>,
+) -> Vec<Result<(), ClaimError>> {
     let shared = Arc::clone(&batch[0].shared);
     let mut results = vec![Err(ClaimError::LeaseLost); batch.len()];
     let mut indexes = Vec::new();
@@ -90,7 +93,7 @@ async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(),
         return results;
     }
     let span = debug_span!("ack_batch", jobs = held.len());
-    let affected = match traced(span, send_with_retry(&shared, &held)).await {
+    let affected = match traced(span, send_with_retry(&shared, &held, failed)).await {
         Ok(BatchOutcome::Affected(rows)) => rows.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error); held.len()],
         Ok(BatchOutcome::RolledBack) => {
@@ -109,12 +112,18 @@ async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(),
 
 /// Sends the statement that acknowledges the jobs, and sends it once more if the connection is
 /// lost. If the first attempt may have taken effect, it is repeated only with fencing tokens, which
-/// ensure that it cannot match a later claim of the same row.
+/// ensure that it cannot match a later claim of the same row. If `failed` is given, it stands for
+/// the result of the first attempt.
 async fn send_with_retry<H: Host>(
     shared: &Shared<H>,
     held: &[Settling<'_>],
+    failed: Option<ClaimError>,
 ) -> Result<BatchOutcome, ClaimError> {
-    match send(shared, held).await {
+    let first = match failed {
+        Some(error) => Err(error),
+        None => send(shared, held).await,
+    };
+    match first {
         Err(ambiguous @ ClaimError::Ambiguous { .. }) => {
             if shared.options.token != TokenRule::Fenced {
                 return Err(ambiguous);

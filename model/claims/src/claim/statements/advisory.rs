@@ -80,7 +80,7 @@ impl SqlBuilder<'_> {
         self.lock_name(w, parts);
         w.raw(" AS row_key FROM ");
         self.table_name(w);
-        self.claimable(w, " WHERE ");
+        self.next_claimable(w, " WHERE ");
         self.order_by(w, "");
     }
 
@@ -96,11 +96,7 @@ impl SqlBuilder<'_> {
         let mut w = self.writer();
         match (self.dialect, probe) {
             (Dialect::Postgres, true) => {
-                w.raw("SELECT row_id, row_key FROM (");
-                self.inner_candidates(&mut w, parts);
-                w.raw(" OFFSET 0) AS candidate WHERE ");
-                w.raw("pg_try_advisory_xact_lock_shared(hashtextextended(row_key, 0))")
-                    .limit();
+                self.candidates_locked_by(&mut w, parts, "pg_try_advisory_xact_lock_shared");
             }
             (Dialect::MySql | Dialect::MariaDb, true) => {
                 let table = self.table;
@@ -108,7 +104,7 @@ impl SqlBuilder<'_> {
                 self.lock_name(&mut w, parts);
                 w.raw(" AS row_key FROM ");
                 self.table_name(&mut w);
-                let keyword = self.claimable(&mut w, " WHERE ");
+                let keyword = self.next_claimable(&mut w, " WHERE ");
                 w.raw(keyword).raw("IS_USED_LOCK(");
                 self.lock_name(&mut w, parts);
                 w.raw(") IS NULL");
@@ -121,6 +117,110 @@ impl SqlBuilder<'_> {
             }
         }
         w.finish()
+    }
+
+    /// Writes PostgreSQL's query for the first candidates whose key `function` succeeds in locking.
+    fn candidates_locked_by(&self, w: &mut SqlWriter, parts: &[KeyPart], function: &str) {
+        w.raw("SELECT row_id, row_key FROM (");
+        self.inner_candidates(w, parts);
+        w.raw(" OFFSET 0) AS candidate WHERE ").raw(function);
+        w.raw("(hashtextextended(row_key, 0))").limit();
+    }
+
+    /// Builds the query for the candidates of a worker that holds all its keys on one connection.
+    /// On PostgreSQL, the query also locks the keys that it returns.
+    pub(in crate::claim) fn choose_batch(&self) -> Result<Statement, DeclarationError> {
+        let parts = self.key()?;
+        if self.dialect != Dialect::Postgres {
+            return Ok(self.candidates(&parts, true));
+        }
+        let mut w = self.writer();
+        self.candidates_locked_by(&mut w, &parts, "pg_try_advisory_lock");
+        Ok(w.finish())
+    }
+
+    /// Builds the statement that tries to lock `keys` keys on MySQL or MariaDB. It returns one
+    /// column for each key.
+    pub(in crate::claim) fn lock_batch(&self, keys: usize) -> Statement {
+        self.select_for_each_key("GET_LOCK(", keys, ", 0)")
+    }
+
+    /// Builds the statement that unlocks `keys` keys. It returns one column for each key.
+    pub(in crate::claim) fn unlock_batch(&self, keys: usize) -> Statement {
+        match self.dialect {
+            Dialect::Postgres => {
+                self.select_for_each_key("pg_advisory_unlock(hashtextextended(", keys, ", 0))")
+            }
+            _ => self.select_for_each_key("RELEASE_LOCK(", keys, ")"),
+        }
+    }
+
+    fn select_for_each_key(&self, before: &str, keys: usize, after: &str) -> Statement {
+        let mut w = self.writer();
+        w.raw("SELECT ").list(", ", 0..keys, |w, index| {
+            w.raw(before).arg(Arg::BatchKey(index)).raw(after);
+            w.raw(&format!(" AS key_{index}"));
+        });
+        w.finish()
+    }
+
+    /// Like [`take`](Self::take), for the `rows` ids that follow the finished jobs in the batch.
+    /// There can be finished jobs only on PostgreSQL, where the same statement acknowledges them.
+    pub(in crate::claim) fn take_batch(&self, rows: usize) -> TakeStatements {
+        let mut w = self.writer();
+        if self.dialect != Dialect::Postgres {
+            let increment = self.table.attempt.as_ref().map(|attempt| {
+                let mut w = self.writer();
+                self.increment_attempt(&mut w, attempt);
+                self.batch_still_claimable(&mut w, rows);
+                w.finish()
+            });
+            self.select_row(&mut w);
+            self.batch_still_claimable(&mut w, rows);
+            self.order_by(&mut w, "");
+            return TakeStatements {
+                increment,
+                read: w.finish(),
+            };
+        }
+        w.raw("WITH ");
+        if self.finished > 0 {
+            self.done_cte(&mut w);
+        }
+        w.raw("claimed AS (");
+        if let Some(attempt) = &self.table.attempt {
+            self.increment_attempt(&mut w, attempt);
+            self.batch_still_claimable(&mut w, rows);
+            w.raw(" RETURNING ");
+            self.columns_before_claim(&mut w, "");
+        } else {
+            self.select_row(&mut w);
+            self.batch_still_claimable(&mut w, rows);
+        }
+        w.raw(")");
+        if self.finished > 0 {
+            self.select_claimed_and_done(&mut w);
+        } else {
+            w.raw(" SELECT * FROM claimed");
+            self.order_by(&mut w, "");
+        }
+        TakeStatements {
+            increment: None,
+            read: w.finish(),
+        }
+    }
+
+    /// Writes a `WHERE` clause that matches those of `rows` candidates that are still claimable.
+    /// The `CASE` keeps the planner from choosing another index than that of the id. InnoDB locks
+    /// rows in the order of the index, and statements that use different orders can deadlock.
+    fn batch_still_claimable(&self, w: &mut SqlWriter, rows: usize) {
+        self.where_listed(w, self.finished..self.finished + rows);
+        let case = " AND CASE WHEN ";
+        if !mutated!(self.options.mutation, Mutation::TakeWithoutCheck)
+            && self.claimable(w, case) != case
+        {
+            w.raw(" THEN TRUE END");
+        }
     }
 
     /// Builds the statement that tries to lock a key without blocking.
@@ -187,6 +287,7 @@ impl SqlBuilder<'_> {
         };
         let mut count = self.writer();
         self.increment_attempt(&mut count, attempt);
+        self.still_claimable(&mut count);
         if matches!(self.dialect, Dialect::Postgres | Dialect::Sqlite) {
             count.raw(" RETURNING ");
             self.columns_before_claim(&mut count, "");
@@ -213,7 +314,6 @@ impl SqlBuilder<'_> {
         self.table_name(w);
         w.raw(" SET ").ident(attempt).raw(" = ");
         w.ident(attempt).raw(" + 1");
-        self.still_claimable(w);
     }
 
     fn select_row(&self, w: &mut SqlWriter) {

@@ -1,5 +1,7 @@
 //! SQL for acknowledging several rows in one statement.
 
+use std::ops::Range;
+
 use rowlock_model::Dialect;
 
 use super::SqlOptions;
@@ -11,6 +13,10 @@ use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 /// The maximum number of rows per statement. It bounds the number of parameters, and the number of
 /// distinct statements that a connection prepares.
 pub(in crate::claim) const MAX_BATCH_ROWS: usize = 100;
+
+/// The name of the CTE with the ids that a statement acknowledges while it also claims. The prefix
+/// keeps the name from hiding the user's table.
+pub(super) const DONE: &str = "rowlock_done";
 
 /// Builds the statement that acknowledges `rows` rows. With the lease strategy, it affects only the
 /// rows whose token matches, and returns their ids on PostgreSQL and SQLite.
@@ -26,7 +32,7 @@ pub(in crate::claim) fn ack_batch(
         builder.ack_leases(&mut w, builder.lease_column()?, rows);
     } else {
         builder.finish_rows(&mut w);
-        builder.where_listed(&mut w, rows);
+        builder.where_listed(&mut w, 0..rows);
     }
     Ok(w.finish())
 }
@@ -66,9 +72,68 @@ impl SqlBuilder<'_> {
         }
     }
 
-    fn where_listed(&self, w: &mut SqlWriter, rows: usize) {
-        w.raw(" WHERE ").ident(&self.table.id).raw(" IN (");
-        w.list(", ", 0..rows, |w, row| {
+    /// Writes the CTE [`DONE`], which acknowledges the finished jobs on PostgreSQL, and a comma.
+    ///
+    /// A leased row that another session has locked is skipped, and is acknowledged separately
+    /// afterward. Waiting for it would use up the new leases, whose expiry is already computed.
+    pub(super) fn done_cte(&self, w: &mut SqlWriter) {
+        let id = &self.table.id;
+        w.raw(DONE).raw(" AS (");
+        self.finish_rows(w);
+        if let Some(locked_until) = &self.table.locked_until {
+            self.where_selected(w, self.finished == 1, |w| {
+                w.raw("SELECT ").ident(id).raw(" FROM ");
+                self.table_name(w);
+                self.where_all_held(w, locked_until, self.finished);
+                w.raw(" FOR UPDATE");
+                if !mutated!(self.options.mutation, Mutation::ClaimBeforeAck) {
+                    w.raw(" SKIP LOCKED");
+                }
+            });
+        } else {
+            self.where_listed(w, 0..self.finished);
+        }
+        w.raw(" RETURNING ").ident(id).raw("), ");
+    }
+
+    /// Writes a `WHERE` clause for PostgreSQL that matches the ids from the query `select`. Unlike
+    /// with `IN`, that query runs exactly once. The planner expects ten rows from an array, and then
+    /// prefers to scan a small table, so a query for a single row is compared directly.
+    pub(super) fn where_selected(
+        &self,
+        w: &mut SqlWriter,
+        is_single_row: bool,
+        select: impl FnOnce(&mut SqlWriter),
+    ) {
+        w.raw(" WHERE ").ident(&self.table.id);
+        w.raw(if is_single_row {
+            " = ("
+        } else {
+            " = ANY (ARRAY("
+        });
+        select(w);
+        w.raw(if is_single_row { ")" } else { "))" });
+    }
+
+    /// Writes the main query of a statement that acknowledges and claims. It returns the rows of
+    /// the CTE `claimed` and the ids of [`DONE`]. An additional last column is true for the latter.
+    pub(super) fn select_claimed_and_done(&self, w: &mut SqlWriter) {
+        w.raw(" SELECT *, FALSE FROM claimed UNION ALL SELECT ");
+        w.ident(&self.table.id);
+        w.raw(&", NULL".repeat(self.columns().len() - 1));
+        w.raw(", TRUE FROM ").raw(DONE);
+        self.order_by(w, "");
+    }
+
+    /// Writes a `WHERE` clause that matches the ids at the indexes `rows` of a batch.
+    pub(super) fn where_listed(&self, w: &mut SqlWriter, rows: Range<usize>) {
+        w.raw(" WHERE ").ident(&self.table.id).raw(" IN ");
+        self.id_list(w, rows);
+    }
+
+    /// Writes the ids at the indexes `rows` of a batch, in parentheses.
+    pub(super) fn id_list(&self, w: &mut SqlWriter, rows: Range<usize>) {
+        w.raw("(").list(", ", rows, |w, row| {
             w.arg(Arg::BatchId(row)).raw(self.id_cast());
         });
         w.raw(")");
@@ -82,7 +147,7 @@ impl SqlBuilder<'_> {
     /// index. That matters because InnoDB locks rows in the order of the chosen index, and all
     /// batches must lock in id order.
     fn where_all_held(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
-        self.where_listed(w, rows);
+        self.where_listed(w, 0..rows);
         if mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
             return;
         }

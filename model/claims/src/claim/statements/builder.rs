@@ -11,17 +11,22 @@ use crate::claim::table::{ClaimStrategy, DeclarationError, Table, TimestampType}
 use crate::claim::token::{Clock, TokenRule};
 
 /// Generates the SQL statements for one table.
-pub(super) struct SqlBuilder<'t> {
+pub(in crate::claim) struct SqlBuilder<'t> {
     pub(super) dialect: Dialect,
     pub(super) table: &'t Table,
     pub(super) options: SqlOptions,
     /// Lease strategy: the column that holds the fencing token.
     pub(super) fence: Option<&'t Arc<str>>,
     timestamp_type: TimestampType,
+    /// Whether a claim looks only at the ids above [`Arg::After`].
+    resumes: bool,
+    /// The number of finished jobs that are acknowledged together with a claim. Their ids are the
+    /// first ones of the batch.
+    pub(super) finished: usize,
 }
 
 impl<'t> SqlBuilder<'t> {
-    pub(super) fn new(
+    pub(in crate::claim) fn new(
         dialect: Dialect,
         table: &'t Table,
         options: SqlOptions,
@@ -45,7 +50,19 @@ impl<'t> SqlBuilder<'t> {
             options,
             fence,
             timestamp_type: table.timestamp_type_on(dialect),
+            resumes: false,
+            finished: 0,
         })
+    }
+
+    /// Sets whether the claims of this builder resume after an id.
+    pub(in crate::claim) fn resuming(self, resumes: bool) -> Self {
+        SqlBuilder { resumes, ..self }
+    }
+
+    /// Sets the number of finished jobs that still await their acknowledgment.
+    pub(in crate::claim) fn with_finished(self, finished: usize) -> Self {
+        SqlBuilder { finished, ..self }
     }
 
     pub(super) fn lease_column(&self) -> Result<&'t Arc<str>, DeclarationError> {
@@ -219,6 +236,24 @@ impl<'t> SqlBuilder<'t> {
             && !mutated!(self.options.mutation, Mutation::ClaimWithoutLease)
         {
             self.lease_free(w, keyword, lease);
+            keyword = " AND ";
+        }
+        keyword
+    }
+
+    /// Like [`claimable`](Self::claimable), but also excludes the rows up to the id after which the
+    /// claim resumes, and the worker's own finished jobs. Those jobs look claimable if their lease
+    /// has expired, and a session always gets an advisory lock that it already holds.
+    pub(super) fn next_claimable(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
+        let mut keyword = self.claimable(w, keyword);
+        if self.resumes {
+            w.raw(keyword).ident(&self.table.id).raw(" > ");
+            w.arg(Arg::After).raw(self.id_cast());
+            keyword = " AND ";
+        }
+        if self.finished > 0 && !mutated!(self.options.mutation, Mutation::ClaimFinished) {
+            w.raw(keyword).ident(&self.table.id).raw(" NOT IN ");
+            self.id_list(w, 0..self.finished);
             keyword = " AND ";
         }
         keyword

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 
 use super::LeaseClaim;
+use super::batch::DONE;
 use super::builder::SqlBuilder;
 use crate::claim::Mutation;
 use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
@@ -20,7 +21,15 @@ impl SqlBuilder<'_> {
         w.raw(" FROM ");
         self.table_name(w);
         let keyword = self.head(w, " WHERE ");
-        self.claimable(w, keyword);
+        let keyword = self.next_claimable(w, keyword);
+        if self.finished > 0 && !mutated!(self.options.mutation, Mutation::ClaimBeforeAck) {
+            // This condition is always true, but makes the acknowledgment run first. If that had to
+            // wait while the statement already held newly claimed rows, workers could deadlock.
+            w.raw(keyword)
+                .raw("(SELECT count(*) FROM ")
+                .raw(DONE)
+                .raw(") >= 0");
+        }
         self.order_by(w, "");
         w.limit();
         if lock {
@@ -87,6 +96,28 @@ impl SqlBuilder<'_> {
         w.column("claimed", id).raw(" = ").column("candidate", id);
         self.order_by(&mut w, "candidate");
         w.finish()
+    }
+
+    /// Builds the statement that acknowledges the finished jobs and leases the next ones on
+    /// PostgreSQL. It must be executed with this `limit`.
+    pub(in crate::claim) fn ack_and_lease(
+        &self,
+        limit: i64,
+    ) -> Result<Statement, DeclarationError> {
+        let id = &self.table.id;
+        let mut w = self.writer();
+        w.raw("WITH ");
+        self.done_cte(&mut w);
+        w.raw("claimed AS (");
+        self.stamp(&mut w, self.lease_column()?);
+        self.where_selected(&mut w, limit == 1, |w| {
+            self.select_claimable(w, &[id], true)
+        });
+        w.raw(" RETURNING ");
+        self.columns_before_claim(&mut w, "target");
+        w.raw(")");
+        self.select_claimed_and_done(&mut w);
+        Ok(w.finish())
     }
 
     /// Builds the claim for MySQL and MariaDB: a locking `SELECT`, then an `UPDATE` of the locked

@@ -20,9 +20,9 @@ use super::settle::Settlement;
 use super::sql::{IdListStatement, Statement};
 use super::table::{ClaimStrategy, DeclarationError, Table};
 use super::token::{Clock, TokenRule};
-use builder::SqlBuilder;
 
 pub(super) use batch::{MAX_BATCH_ROWS, ack_batch};
+pub(super) use builder::SqlBuilder;
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;
 
@@ -92,6 +92,8 @@ impl SettlementStatements {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowLockStatements {
     pub(super) claim: Statement,
+    /// The claim for the rows after a given id.
+    pub(super) resumed_claim: Statement,
     pub(super) settle: SettlementStatements,
     pub(super) guard: Option<GuardStatements>,
 }
@@ -100,6 +102,8 @@ pub(super) struct RowLockStatements {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaseStatements {
     pub(super) claim: LeaseClaim,
+    /// The claim for the rows after a given id.
+    pub(super) resumed_claim: LeaseClaim,
     pub(super) extend: Statement,
     /// Checks that the lease is held, and locks the row if it is.
     pub(super) verify: Statement,
@@ -169,6 +173,7 @@ impl RowLockStatements {
             claim: builder.lock_rows(),
             settle: builder.settlements(),
             guard: builder.guard()?,
+            resumed_claim: builder.resuming(true).lock_rows(),
         })
     }
 }
@@ -187,6 +192,7 @@ impl LeaseStatements {
             verify: builder.verify(locked_until),
             settle: builder.settlements(),
             guard: builder.guard()?,
+            resumed_claim: builder.resuming(true).claim_lease(locked_until)?,
         })
     }
 }

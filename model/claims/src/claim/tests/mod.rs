@@ -4,6 +4,7 @@ mod advisory;
 mod batch;
 mod fifo;
 mod lease;
+mod rounds;
 mod row_lock;
 mod slots;
 mod sql;

@@ -1,0 +1,475 @@
+//! The rounds of an advisory worker. A worker runs one handler at a time, so one connection can hold
+//! all its keys, and each step needs one statement for the whole batch.
+//!
+//! On PostgreSQL, a round has three statements. The first chooses rows and locks their keys. The
+//! second acknowledges the jobs of the previous round, and claims the chosen rows that are still
+//! claimable. The third unlocks the keys of the acknowledged jobs, which must not happen before the
+//! acknowledgment has committed. MySQL and MariaDB acknowledge and unlock first, and then claim.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
+use tracing::debug_span;
+
+use super::{Advisory, Candidate, Shared, exec, is_true_value, read_candidates};
+use crate::claim::Mutation;
+use crate::claim::error::{ClaimError, Phase, Recovery};
+use crate::claim::pass::Pass;
+use crate::claim::pool::Pooled;
+use crate::claim::settle::{Job, Settlement, send_settlement, split_acknowledged};
+use crate::claim::shutdown::Shutdown;
+use crate::claim::sql::{Params, Statement};
+use crate::claim::statements::{MAX_BATCH_ROWS, SqlBuilder, ack_batch};
+use crate::claim::table::{ClaimStrategy, DeclarationError, KeyPart};
+use crate::claim::trace::{self, claim_span, settle_span, traced};
+use crate::claim::worker::{
+    Handler, JobQueue, Progress, RoundStats, WorkerOptions, handle, separate_rounds,
+};
+
+impl<H: Host> JobQueue for Advisory<H> {
+    type Host = H;
+
+    fn host(&self) -> &H {
+        self.pool().host()
+    }
+
+    async fn round(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<RoundStats, ClaimError> {
+        let mut progress = Progress::single_round();
+        let stats = &mut progress.stats;
+        let deliveries = self.claim(options.limit).await?;
+        stats.claimed = deliveries.len() as u64;
+        for mut delivery in deliveries {
+            if shutdown.is_requested() {
+                stats.record(0, 1, delivery.settle(Settlement::Retry).await)?;
+            } else {
+                let settlement = handle(handler, delivery.job()).await;
+                stats.record(1, 0, delivery.settle(settlement).await)?;
+            }
+        }
+        Ok(progress.round_stats())
+    }
+
+    async fn rounds(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+        progress: &mut Progress,
+    ) -> Result<(), ClaimError> {
+        let shared = &*self.shared;
+        // If jobs share a key, such as a tenant, a worker that locked the next job before unlocking
+        // the previous one could keep that key forever. A resumed claim would also overtake the
+        // jobs of that key that an earlier claim has skipped.
+        let id = KeyPart::Column(Arc::clone(&shared.table.id));
+        if !shared.statements.probes || !shared.table.key_parts()?.contains(&id) {
+            return separate_rounds(self, handler, options, shutdown, progress).await;
+        }
+        let mut worker = Worker {
+            shared,
+            progress,
+            session: None,
+            waiting: VecDeque::new(),
+            finished: Vec::new(),
+            spent_keys: Vec::new(),
+        };
+        let result = worker.run(handler, options, shutdown).await;
+        // A statement that failed may have locked keys without reporting them.
+        if result.is_err()
+            && let Some(session) = &mut worker.session
+        {
+            session.close_when_dropped();
+        }
+        let returned = worker.return_connection().await;
+        match result {
+            Err(error) if error.recovery() == Recovery::GiveUp => Err(error),
+            result => returned.and(result),
+        }
+    }
+}
+
+/// A claimed job and its locked key.
+struct Held {
+    job: Job,
+    key: Arc<str>,
+}
+
+/// The connection and the jobs of one worker. Dropping it closes the connection, which releases all
+/// its keys.
+struct Worker<'a, H: Host> {
+    shared: &'a Shared<H>,
+    progress: &'a mut Progress,
+    session: Option<Pooled<H>>,
+    /// The claimed jobs that have no outcome yet, in claim order.
+    waiting: VecDeque<Held>,
+    /// The jobs that are handled and await their acknowledgment.
+    finished: Vec<Held>,
+    /// The keys that are still locked, but no longer protect a job.
+    spent_keys: Vec<Arc<str>>,
+}
+
+impl<'a, H: Host> Worker<'a, H> {
+    async fn run(
+        &mut self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<(), ClaimError> {
+        let shared = self.shared;
+        let host = shared.pool.host();
+        let limit = options.limit.min(MAX_BATCH_ROWS as u32);
+        let mut pass = Pass::new(
+            &shared.table,
+            false,
+            options.poll_interval,
+            shared.options.mutation,
+        );
+        while self.progress.start_round(shutdown) {
+            let span = claim_span(ClaimStrategy::Advisory, &shared.table, limit);
+            match traced(span, self.claim(limit, pass.after())).await? {
+                Some(last) if !self.waiting.is_empty() => {
+                    pass.record_jobs(&last, host.now_micros())
+                }
+                Some(last) if pass.record_lost_race(&last, host.now_micros()) => {}
+                None if pass.record_empty() => {}
+                _ => break,
+            }
+            self.process(handler, options, shutdown).await?;
+            // Return the connection after each poll interval, so that the pool can retire or close it.
+            if pass.end_if_due(host.now_micros()) || shared.pool.is_in_demand() {
+                self.return_connection().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Acknowledges the finished jobs, and claims up to `limit` rows with an id above `after`.
+    /// Returns the id of the last row that it tried to claim, if there was any.
+    async fn claim(
+        &mut self,
+        limit: u32,
+        after: Option<Value>,
+    ) -> Result<Option<Value>, ClaimError> {
+        let shared = self.shared;
+        if shared.state.with(|state| state.closed) {
+            return Err(ClaimError::Closed);
+        }
+        if self.session.is_none() {
+            self.session = Some(shared.pool.acquire().await.map_err(ClaimError::Connect)?);
+        }
+        if shared.dialect != Dialect::Postgres {
+            self.acknowledge().await?;
+            self.unlock().await?;
+        }
+        let choose = self.builder()?.resuming(after.is_some()).choose_batch()?;
+        let params = Params {
+            limit: i64::from(limit),
+            after,
+            ..self.params()
+        };
+        let mut candidates = read_candidates(&self.exec("choose", &choose, &params).await?)?;
+        let last = candidates.last().map(|(id, _)| id.clone());
+        if shared.dialect != Dialect::Postgres && !candidates.is_empty() {
+            self.lock(&mut candidates).await?;
+        }
+        if candidates.is_empty() {
+            self.acknowledge().await?;
+        } else {
+            self.take(candidates).await?;
+        }
+        self.unlock().await?;
+        Ok(last)
+    }
+
+    /// Tries to lock the keys of `candidates`, and removes those whose key another session holds.
+    async fn lock(&mut self, candidates: &mut Vec<Candidate>) -> Result<(), ClaimError> {
+        let lock = self.builder()?.lock_batch(candidates.len());
+        let params = Params {
+            batch_keys: candidates.iter().map(|(_, key)| Arc::clone(key)).collect(),
+            ..Params::default()
+        };
+        let result = self.exec("lock", &lock, &params).await?;
+        let mut locked = result.rows.iter().flat_map(|row| row.iter());
+        candidates.retain(|_| locked.next().is_some_and(is_true_value));
+        Ok(())
+    }
+
+    /// Claims those of the `locked` rows that are still claimable. The same statement acknowledges
+    /// the finished jobs.
+    async fn take(&mut self, mut locked: Vec<Candidate>) -> Result<(), ClaimError> {
+        let take = self.builder()?.take_batch(locked.len());
+        let mut params = self.params();
+        params
+            .batch_ids
+            .extend(locked.iter().map(|(id, _)| id.clone()));
+        let counted = match &take.increment {
+            Some(increment) => Some(self.exec("take", increment, &params).await?.affected),
+            None => None,
+        };
+        let mut result = self.exec("take", &take.read, &params).await?;
+        if !self.finished.is_empty() {
+            let rows = split_acknowledged(&mut result).len();
+            self.record_acknowledged(rows as u64)?;
+        }
+        let mut jobs = Job::from_result(&result, &self.shared.table, None)?;
+        // A row has become due between the two statements, so its attempt was not counted. It is
+        // not known which row that is, so leave all of them to a later claim.
+        if counted.is_some_and(|counted| counted < jobs.len() as u64) {
+            jobs.clear();
+        }
+        let host = self.shared.pool.host();
+        for job in jobs {
+            let Some(index) = locked.iter().position(|(id, _)| id == job.id()) else {
+                let message =
+                    "a claim returned more rows than it had locked; make the id column unique";
+                return Err(ClaimError::InvalidData(message.into()));
+            };
+            let (id, key) = locked.remove(index);
+            let attempt = job.attempt().map_or(Value::Null, Value::Int);
+            trace::emit(
+                host,
+                "claimed",
+                &[id, attempt, Value::Null, host.now_micros().into()],
+            );
+            self.progress.stats.claimed += 1;
+            self.waiting.push_back(Held { job, key });
+        }
+        self.spent_keys
+            .extend(locked.into_iter().map(|(_, key)| key));
+        Ok(())
+    }
+
+    /// Runs the handler on the waiting jobs, or releases them once shutdown is requested. It leaves
+    /// all acknowledgments to the next claim with `batch_ack`, and otherwise that of the last job.
+    async fn process(
+        &mut self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<(), ClaimError> {
+        // A job stays in `waiting` until it has an outcome, so that `drop` accounts for it.
+        while !shutdown.is_requested()
+            && let Some(held) = self.waiting.front()
+        {
+            let parked = Parked::new(self.shared, self.session.take())?;
+            let settlement = handle(handler, &held.job).await;
+            self.session = Some(parked.take().ok_or(ClaimError::Closed)?);
+            if mutated!(self.shared.options.mutation, Mutation::UnlockBeforeSettle) {
+                self.spent_keys.push(Arc::clone(&held.key));
+                self.unlock().await?;
+            }
+            if settlement == Settlement::Ack && (options.batch_ack || self.waiting.len() == 1) {
+                self.finished.extend(self.waiting.pop_front());
+            } else {
+                let span = settle_span(&self.waiting[0].job, settlement);
+                traced(span, self.settle_first(settlement)).await?;
+            }
+        }
+        while let Some(held) = self.waiting.pop_front() {
+            self.progress.stats.released += 1;
+            self.end_job(held, "settled", Settlement::Retry.name());
+        }
+        Ok(())
+    }
+
+    /// Stores the outcome of the first waiting job, and unlocks its key.
+    async fn settle_first(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
+        let shared = self.shared;
+        let statements = shared.statements.settle.statements(settlement)?;
+        let mut params = shared.params();
+        params.id = Some(self.waiting[0].job.id().clone());
+        params.set_retry_delay(settlement);
+        let session = &mut **self.session.as_mut().ok_or(ClaimError::Closed)?;
+        let host = shared.pool.host();
+        let result = send_settlement(host, session, statements, &params, settlement, false).await;
+        let rows = self.forget_lost_connection(result)?.unwrap_or(1);
+        let job = Vec::from_iter(self.waiting.pop_front());
+        self.record_settled(job, settlement, rows)?;
+        self.unlock().await
+    }
+
+    /// Acknowledges the finished jobs without claiming any.
+    async fn acknowledge(&mut self) -> Result<(), ClaimError> {
+        let shared = self.shared;
+        let jobs = self.finished.len();
+        if jobs == 0 {
+            return Ok(());
+        }
+        let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, jobs)?;
+        let params = self.params();
+        let span = debug_span!("ack_batch", jobs);
+        let result = traced(span, self.exec("ack-batch", &ack, &params)).await?;
+        self.record_acknowledged(result.affected)
+    }
+
+    fn record_acknowledged(&mut self, rows: u64) -> Result<(), ClaimError> {
+        let jobs = std::mem::take(&mut self.finished);
+        self.record_settled(jobs, Settlement::Ack, rows)
+    }
+
+    /// Records that the statement for the outcome of `jobs` has affected `rows` rows. If a session
+    /// that ignores the locks has deleted one of the rows, none of the jobs counts as settled,
+    /// because the count does not say which one it was.
+    fn record_settled(
+        &mut self,
+        jobs: Vec<Held>,
+        settlement: Settlement,
+        rows: u64,
+    ) -> Result<(), ClaimError> {
+        let expected = jobs.len() as u64;
+        let (event, result) = match rows.cmp(&expected) {
+            Ordering::Equal => ("settled", Ok(())),
+            Ordering::Less => ("left", Err(ClaimError::RowGone)),
+            Ordering::Greater => ("left", Err(ClaimError::unexpected_row_count(rows))),
+        };
+        if let Err(error) = &result {
+            tracing::warn!(%error, "settle failed");
+        }
+        for held in jobs {
+            self.end_job(held, event, settlement.name());
+        }
+        self.progress.stats.record(expected, 0, result)
+    }
+
+    fn end_job(&mut self, held: Held, event: &str, how: &str) {
+        trace::emit(
+            self.shared.pool.host(),
+            event,
+            &[held.job.id().clone(), how.into()],
+        );
+        self.spent_keys.push(held.key);
+    }
+
+    /// Unlocks the spent keys. If the server did not hold one of them, it may not hold the worker's
+    /// other keys either, so that counts as a lost connection.
+    async fn unlock(&mut self) -> Result<(), ClaimError> {
+        let keys = self.spent_keys.len();
+        if keys == 0 {
+            return Ok(());
+        }
+        let unlock = self.builder()?.unlock_batch(keys);
+        let params = Params {
+            batch_keys: std::mem::take(&mut self.spent_keys),
+            ..Params::default()
+        };
+        let result = self.exec("unlock", &unlock, &params).await?;
+        if result
+            .rows
+            .first()
+            .is_some_and(|row| row.iter().all(is_true_value))
+        {
+            return Ok(());
+        }
+        self.session = None;
+        let message = "the session no longer holds the advisory lock of a job";
+        Err(ClaimError::Database(DbError::connection_lost(message)))
+    }
+
+    /// Acknowledges the finished jobs, unlocks their keys, and returns the connection to the pool.
+    /// Without a connection the keys are lost, so the jobs must not be acknowledged anymore.
+    async fn return_connection(&mut self) -> Result<(), ClaimError> {
+        if self.session.is_some() {
+            self.acknowledge().await?;
+            self.unlock().await?;
+        }
+        if let Some(session) = self.session.take() {
+            session.put_back();
+        }
+        Ok(())
+    }
+
+    fn builder(&self) -> Result<SqlBuilder<'a>, DeclarationError> {
+        let shared = self.shared;
+        let builder = SqlBuilder::new(shared.dialect, &shared.table, shared.sql_options)?;
+        Ok(builder.with_finished(self.finished.len()))
+    }
+
+    /// Returns statement parameters whose batch consists of the finished jobs.
+    fn params(&self) -> Params {
+        Params {
+            batch_ids: self
+                .finished
+                .iter()
+                .map(|held| held.job.id().clone())
+                .collect(),
+            ..self.shared.params()
+        }
+    }
+
+    async fn exec(
+        &mut self,
+        step: &str,
+        statement: &Statement,
+        params: &Params,
+    ) -> Result<QueryResult, ClaimError> {
+        let session = self.session.as_mut().ok_or(ClaimError::Closed)?;
+        let result = exec(self.shared, session, step, statement, params).await;
+        let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error));
+        self.forget_lost_connection(result)
+    }
+
+    fn forget_lost_connection<T>(
+        &mut self,
+        result: Result<T, ClaimError>,
+    ) -> Result<T, ClaimError> {
+        if result.as_ref().is_err_and(ClaimError::is_connection_lost) {
+            self.session = None;
+        }
+        result
+    }
+}
+
+impl<H: Host> Drop for Worker<'_, H> {
+    fn drop(&mut self) {
+        while let Some(held) = self.finished.pop().or_else(|| self.waiting.pop_front()) {
+            self.progress.stats.redelivered += 1;
+            self.end_job(held, "left", "release");
+        }
+    }
+}
+
+/// A connection that is stored in the queue while a handler runs, so that [`Advisory::close`] can
+/// close it. Dropping this closes the connection too, unless it was taken back.
+struct Parked<'a, H: Host> {
+    shared: &'a Shared<H>,
+    number: u64,
+}
+
+impl<'a, H: Host> Parked<'a, H> {
+    fn new(shared: &'a Shared<H>, mut session: Option<Pooled<H>>) -> Result<Self, ClaimError> {
+        shared.state.with(|state| {
+            let session = session
+                .take_if(|_| !state.closed)
+                .ok_or(ClaimError::Closed)?;
+            state.next += 1;
+            state.parked.push((state.next, session));
+            Ok(Parked {
+                shared,
+                number: state.next,
+            })
+        })
+    }
+
+    /// Takes the connection back. Returns `None` if the queue was closed.
+    fn take(&self) -> Option<Pooled<H>> {
+        self.shared.state.with(|state| {
+            let index = state
+                .parked
+                .iter()
+                .position(|(number, _)| *number == self.number)?;
+            Some(state.parked.remove(index).1)
+        })
+    }
+}
+
+impl<H: Host> Drop for Parked<'_, H> {
+    fn drop(&mut self) {
+        drop(self.take());
+    }
+}
