@@ -25,7 +25,7 @@ const MARIADB_10_11: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V10_
 const MARIADB_11_8: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V11_8);
 
 /// Except in a full run, the search of each case of the corpus stops after this many states.
-const SAMPLE_STATES: &str = "1000";
+const SAMPLE_STATES: &str = "3000";
 
 /// Except in a full run, one in this many counterexamples is replayed.
 const SAMPLE_STRIDE: usize = 5;
