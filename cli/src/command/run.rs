@@ -168,7 +168,7 @@ pub(crate) struct Args {
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let mut program = program_scenario(&args)?;
-    reject_simulator_options(&args, &program.bounds)?;
+    reject_simulator_options(&args)?;
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
     config.options.origin = if args.node_test {
@@ -198,20 +198,14 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Rejects the options that need the simulator, if `--on` names a real server. SQLite has its own messages.
-fn reject_simulator_options(args: &Args, bounds: &Bounds) -> Result<(), Failure> {
-    if !args.options.on.iter().any(|on| config::is_real_server(on))
+fn reject_simulator_options(args: &Args) -> Result<(), Failure> {
+    if args.pooler == 0
+        || !args.options.on.iter().any(|on| config::is_real_server(on))
         || databases(args) == [Dialect::Sqlite]
     {
         return Ok(());
     }
-    let message = if bounds.kills > 0 {
-        "the fault `kill` is not supported on a real database; it needs --on sim:postgres, sim:mysql or \
-         sim:mariadb"
-    } else if args.pooler > 0 {
-        "--pooler is not supported on a real database; it needs --on sim:postgres"
-    } else {
-        return Ok(());
-    };
+    let message = "--pooler is not supported on a real database; it needs --on sim:postgres";
     Err(Failure::Usage(message.to_owned()))
 }
 

@@ -6,6 +6,7 @@
 //! and to say in a report where a result comes from.
 
 mod server;
+mod server_claim;
 mod simulator;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
 
 pub(crate) use self::server::{Server, ServerCase};
+pub(crate) use self::server_claim::with_injectable_faults;
 pub(crate) use self::simulator::Simulator;
 use crate::report::Diagnostic;
 use crate::run::real::Servers;

@@ -6,22 +6,27 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Row;
-use rowlock_model::fault::FaultKind;
+use rowlock_model::fault::{self, FaultKind};
 use rowlock_model::finding::Finding;
+use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::scope::duration_text;
+use rowlock_model::work::{self, Allowance, Budget};
+use rowlock_model::{Guarantee, Row};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
 use rowlock_real::search::{self, Expiry, RecordedTest, SearchLimits, SearchResult};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
-use rowlock_scenarios::scenario::{Process, Step, StepAction};
+use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, When};
 
+use super::server_claim::{Claim, with_injectable_faults};
 use super::{Backend, Orders, SearchContext, SearchOptions, Trial, TrialLimits, Trials};
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
 use crate::simulation::coverage::vacuous_hint;
+use crate::simulation::meter::{self, Meter};
+use crate::simulation::next::{FIRST_WAKEUPS, LAST_WAKEUPS};
 use crate::{
     Counts, Exploration, Granularity, Note, Progress, Setting, Verdict, Violation, supervise,
 };
@@ -31,6 +36,8 @@ use crate::{
 /// `SEARCHES` times as many.
 const RUNS: (u64, u64) = (200, 4);
 const SEARCHES: u64 = 2;
+
+const OUT_OF_BUDGET: &str = "the budget has run out";
 
 /// A case that has been prepared for a search on a real server.
 pub(crate) struct ServerCase {
@@ -65,6 +72,12 @@ pub(crate) struct Server<'a> {
     proxy: &'a mut Proxy,
     context: SearchContext<'a>,
     searched: ServerCase,
+    /// The case with all the faults that were asked for, of which `searched` has those that can be injected.
+    requested: Case,
+    /// The number of wake-ups for which the search follows workers that keep polling.
+    wakeups: Option<u32>,
+    /// Whether the proxy has already run the setup during the current search.
+    is_set_up: bool,
     /// The options of the last search.
     last: SearchOptions,
     /// The result of the last search, with which the searches for fixes are compared.
@@ -80,12 +93,43 @@ fn cannot_explore(parts: &[String]) -> Option<String> {
     (!parts.is_empty()).then(|| format!("a real server cannot explore {}", parts.join(", ")))
 }
 
-/// Returns a function that stops a run after Ctrl-C, after `limit` unless it is zero, or at `deadline`.
+/// Returns whether a case can be checked without following its programs to their exit. The check
+/// `no race` and the responses of HTTP servers need that end.
+fn allows_bounded_wakeups(case: &Case) -> bool {
+    let processes = || case.processes.iter();
+    processes().any(|process| matches!(process.body, Body::External(_)))
+        && processes().all(|process| process.http_requests().is_empty())
+        && case
+            .properties
+            .iter()
+            .any(|property| property.when != When::Sometimes)
+        && !case.guarantees.contains(&Guarantee::NoRace)
+        && rowlock_program::is_supervision_available()
+}
+
+/// Returns the bound on wake-ups for another search, if this one has not reached the workers' job.
+fn further_wakeups(found: &Exploration) -> Option<u32> {
+    let is_vacuous = matches!(found.verdict, Verdict::Vacuous(_));
+    found
+        .leftovers
+        .iter()
+        .find_map(|leftover| match leftover.kind {
+            LeftoverKind::LaterWakeups(count) if is_vacuous && count < LAST_WAKEUPS => {
+                Some(2 * count)
+            }
+            _ => None,
+        })
+}
+
+/// Returns a function that stops a run after Ctrl-C, after `limit` unless it is zero, at `deadline`, or
+/// when the current [`Allowance`] is used up.
 fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> ControlFlow<String> {
     let stop = real::interruption(limit);
     move || {
         if deadline.is_some_and(|at| Instant::now() > at) {
             ControlFlow::Break(Reason::OutOfTime.as_str().to_owned())
+        } else if work::is_exhausted() {
+            ControlFlow::Break(OUT_OF_BUDGET.to_owned())
         } else {
             stop()
         }
@@ -109,7 +153,16 @@ impl<'a> Server<'a> {
         {
             searched.left_out.push("the timing of sleeps".to_owned());
         }
+        let requested = searched
+            .case
+            .with_first_job(&context.selected.scenario.source);
+        if searched.test.is_none() {
+            searched.case = with_injectable_faults(&requested);
+        }
         Server {
+            requested,
+            wakeups: None,
+            is_set_up: false,
             proxy,
             context,
             searched,
@@ -143,31 +196,122 @@ impl<'a> Server<'a> {
         self.proxy.probe(&options, order)
     }
 
-    /// Searches the case. If the user has set no bound on delays, programs on SQLite are first searched
-    /// without any. If that passes although something can expire, such as a lease, the case gets one delay
-    /// and is searched again. The searches for fixes then have that delay too.
+    /// Returns the budget of the search, or `None` for SQL steps and scans, which have other limits.
+    fn budget(&self) -> Option<Budget> {
+        let ServerCase { case, test, .. } = &self.searched;
+        (case.has_programs() && test.is_none()).then(|| self.context.config.explore.budget(case))
+    }
+
+    /// Calls an `operation` of the proxy with the current case and bounds. Only the first call of a search
+    /// runs the setup.
+    fn on_proxy<T>(
+        &mut self,
+        interrupt: Interrupt<'_>,
+        operation: impl FnOnce(&mut Proxy, search::SearchOptions<'_>) -> Result<T, ProxyError>,
+    ) -> Result<T, ProxyError> {
+        let options = search::SearchOptions {
+            wakeups: self.wakeups,
+            divides_faults: self.budget().is_some(),
+            ..proxy_options(self.context, &self.searched, &self.last, interrupt)
+        };
+        if self.is_set_up {
+            self.proxy.keep_setup();
+        }
+        let result = operation(self.proxy, options);
+        self.is_set_up = result.is_ok();
+        result
+    }
+
+    /// Searches the case. Workers that keep polling are followed for a few wake-ups, and for more as long
+    /// as the search does not reach their job.
     fn explore(
         &mut self,
-        options: &SearchOptions,
         interrupt: Interrupt<'_>,
         on_run: &dyn Fn(&Counts),
     ) -> Result<SearchResult, ProxyError> {
-        let proxy_options = search::SearchOptions {
-            on_run,
-            ..proxy_options(self.context, &self.searched, options, interrupt)
-        };
-        let mut result = self.proxy.explore(&proxy_options)?;
-        let bounds = &self.searched.case.bounds;
-        let found = &mut result.exploration;
-        if bounds.delays.is_some()
-            || !result.has_read_clock
-            || !found.verdict.holds_or_lacks_subject()
-        {
-            return Ok(result);
+        self.is_set_up = false;
+        let case = &self.searched.case;
+        // If the setup fails, the search reports that.
+        let is_bounded = allows_bounded_wakeups(case)
+            && (case.live.has_first_job
+                || self.on_proxy(interrupt, |proxy, options| proxy.keeps_polling(&options))
+                    == Ok(true));
+        self.wakeups = is_bounded.then_some(FIRST_WAKEUPS);
+        loop {
+            let result = self.explore_with_delays(interrupt, on_run)?;
+            match further_wakeups(&result.exploration) {
+                Some(count) => self.wakeups = Some(count),
+                None => return Ok(result),
+            }
         }
-        match self.proxy.find_expiry(&proxy_options) {
-            Ok(Expiry::NotSeen) => Ok(result),
-            Ok(Expiry::BeyondMaxDelay) => {
+    }
+
+    /// Finds out whether something can expire, such as a lease, and gives the case one delay if so. The
+    /// searches for fixes then have that delay too.
+    fn find_expiry(&mut self, interrupt: Interrupt<'_>) -> Result<Expiry, ProxyError> {
+        match self.on_proxy(interrupt, |proxy, options| proxy.find_expiry(&options)) {
+            // If a limit has stopped the experiment, the search finds out by itself or states that limit.
+            Ok(Expiry::WithinMaxDelay) | Err(ProxyError::Unsupported(_)) => {
+                self.searched.case.bounds.delays = Some(1);
+                Ok(Expiry::WithinMaxDelay)
+            }
+            other => other,
+        }
+    }
+
+    /// Searches the case with the current bound on wake-ups. If the user has set no bound on delays,
+    /// programs on SQLite get one only if something can expire.
+    fn explore_with_delays(
+        &mut self,
+        interrupt: Interrupt<'_>,
+        on_run: &dyn Fn(&Counts),
+    ) -> Result<SearchResult, ProxyError> {
+        let search = |server: &mut Self, may_divide: bool| {
+            server.on_proxy(interrupt, |proxy, options| {
+                proxy.explore(&search::SearchOptions {
+                    on_run,
+                    divides_faults: options.divides_faults && may_divide,
+                    ..options
+                })
+            })
+        };
+        let bounds = self.searched.case.bounds.clone();
+        if bounds.delays.is_some() || !self.searched.case.has_programs_on_sqlite() {
+            return search(self, true);
+        }
+        // The experiment is needed only after a pass, but a search with crashes may leave it no steps.
+        let known = (bounds.crashes > 0)
+            .then(|| self.find_expiry(interrupt))
+            .transpose()?;
+        let mut result = search(self, true)?;
+        let orders = result.coverage.table.row(None).orders;
+        let found = &mut result.exploration;
+        let has_passed = further_wakeups(found).is_none()
+            && found.verdict_without_violations().holds_or_lacks_subject();
+        let expiry = match known {
+            Some(expiry) => expiry,
+            None if !result.has_read_clock => Expiry::NotSeen,
+            None if has_passed => self.find_expiry(interrupt)?,
+            None => return Ok(result),
+        };
+        match expiry {
+            Expiry::NotSeen if orders > fault::Orders::Partial => {
+                // A delay cannot affect programs that never read the clock.
+                let row = result.coverage.table.row(Some(FaultKind::Delay));
+                row.orders = if result.has_read_clock {
+                    fault::Orders::Partial
+                } else {
+                    orders
+                };
+            }
+            Expiry::WithinMaxDelay if known.is_none() => {
+                let mut earlier = std::mem::replace(&mut result, search(self, false)?);
+                result.coverage.table.add(earlier.coverage.table);
+                result
+                    .exploration
+                    .add_violations(earlier.exploration.take_violations());
+            }
+            Expiry::BeyondMaxDelay if has_passed && found.verdict.violation().is_none() => {
                 found.verdict = Verdict::stopped(format!(
                     "no violation without a delay, but the programs compare the clock with a time that \
                      is more than {} away, such as the end of a lease",
@@ -184,14 +328,22 @@ impl<'a> Server<'a> {
                         "",
                     ),
                 ]);
-                Ok(result)
             }
-            // If a limit has stopped the experiment, the search finds out by itself or states that limit.
-            Ok(Expiry::WithinMaxDelay) | Err(ProxyError::Unsupported(_)) => {
-                self.searched.case.bounds.delays = Some(1);
-                self.explore(options, interrupt, on_run)
-            }
-            Err(error) => Err(error),
+            _ => {}
+        }
+        Ok(result)
+    }
+
+    /// Returns the circumstances of a search of programs. `exhausted` is the budget if that has ended it.
+    fn claim(&self, result: &SearchResult, exhausted: Option<Budget>) -> Claim<'_> {
+        let has_left_simulator = self.searched.note.is_some();
+        let lacks_preemptions =
+            has_left_simulator && result.inner_race.is_some() && self.wants_preemptions();
+        Claim {
+            case: &self.requested,
+            has_left_simulator,
+            lacks_feature: lacks_preemptions || !self.searched.left_out.is_empty(),
+            exhausted,
         }
     }
 
@@ -236,13 +388,13 @@ impl<'a> Server<'a> {
     }
 
     /// Returns the note that says on which server the search ran. Returns `None` if the user chose
-    /// the server and the verdict is `holds`, because the scope of that verdict already names the
+    /// the server and the check has passed, because the scope of a pass already names the
     /// server.
     fn origin(&self, verdict: &Verdict) -> Option<String> {
         let server = self.name();
         match &self.searched.note {
             Some(note) => Some(note.clone()),
-            None if *verdict == Verdict::Holds => None,
+            None if *verdict == Verdict::Holds || verdict.is_clean_sample() => None,
             None if self.searched.case.has_programs() => {
                 Some(format!("the programs ran on {server}"))
             }
@@ -300,7 +452,10 @@ impl Backend for Server<'_> {
         };
         let stop = interruption(options.time_limit, options.deadline);
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let result = self.explore(options, &stop, &on_run);
+        let meter = self.budget().map(Meter::start);
+        let allowance = meter.as_ref().map(|meter| Allowance::part(meter.left()));
+        let result = self.explore(&stop, &on_run);
+        drop(allowance);
         // If the database server has stopped, the setup and the programs fail too. Report the
         // server's failure instead of theirs.
         if result.is_err() {
@@ -310,6 +465,12 @@ impl Backend for Server<'_> {
             Ok(result) => {
                 let mut found = result.exploration.clone();
                 self.qualify(&mut found, result.inner_race.clone());
+                if let Some(meter) = &meter {
+                    found.counts.steps = meter.used();
+                    let is_cut_short = result.limit.as_deref() == Some(OUT_OF_BUDGET);
+                    self.claim(&result, is_cut_short.then_some(meter.budget))
+                        .conclude(&mut found, &result.coverage);
+                }
                 self.result = Some(result);
                 let mut notes = found.notes.clone();
                 notes.extend(self.origin(&found.verdict).map(Note::hint));
@@ -361,7 +522,12 @@ impl Backend for Server<'_> {
         if let Some((_, errors)) = serial.as_mut().filter(|_| self.last.keeps_going) {
             errors.extend(original.errors.clone());
         }
+        let steps_left = |budget| meter::with_overdraft(budget).saturating_sub(found.counts.steps);
         Box::new(ServerTrials {
+            _allowance: self.budget().map(steps_left).map(Allowance::part),
+            obstacles: self
+                .budget()
+                .map_or(Vec::new(), |_| self.claim(original, None).obstacles()),
             wants_preemptions: self.wants_preemptions(),
             proxy: &mut *self.proxy,
             context: self.context,
@@ -398,6 +564,10 @@ struct ServerTrials<'a> {
     original: &'a SearchResult,
     /// The finding to remove.
     finding: Option<Finding>,
+    /// The notes on the kinds of faults that a fix is not tried with.
+    obstacles: Vec<Note>,
+    /// The steps that the search for the violation has left for all trials together.
+    _allowance: Option<Allowance>,
 }
 
 impl<'a> ServerTrials<'a> {
@@ -480,6 +650,7 @@ impl Trials for ServerTrials<'_> {
         let mut left_out = self.searched.left_out.clone();
         left_out.extend(result.inner_race.filter(|_| self.wants_preemptions));
         found.notes = Vec::from_iter(cannot_explore(&left_out).map(Note::assumption));
+        found.notes.extend_from_slice(&self.obstacles);
         Some((found, trial.errors.new_errors(result.errors)?))
     }
 }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
 use rowlock_model::fault::FaultKind;
-use rowlock_model::scope::{DelayLevel, duration_text};
+use rowlock_model::scope::DelayLevel;
 use rowlock_model::sql_text::{names_clock, words};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
-use rowlock_scenarios::scenario::{Expectation, Process, Step};
+use rowlock_scenarios::scenario::{Body, Expectation, Process, Step};
 
 use super::check::Checker;
 use super::real::{interruption, temporary_target};
@@ -22,15 +22,15 @@ use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Rejected, ReplayHints, Setup, Source,
     schedule_file_name,
 };
-use crate::backend::{SearchOptions, ServerCase};
+use crate::backend::{SearchOptions, ServerCase, with_injectable_faults};
 use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
 use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
 
-/// The time limit of a search that has fallen back to a real server, or that runs programs on
-/// SQLite, unless the user has set one. Such a search can have far too many orders to wait for, and
-/// the user has not chosen it explicitly.
-pub(super) const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
+/// The time limit of a search of SQL steps that has fallen back to a real server, unless the user has
+/// set one. Such a search can have far too many orders to wait for, and the user has not chosen it
+/// explicitly. A search of programs has a budget instead.
+const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The maximum width of the simulator's error in a note.
 const REASON_WIDTH_MAX: usize = 240;
@@ -123,7 +123,9 @@ impl Checker<'_> {
         let mut case = self.context(selected).checked_case();
         let target = temporary_target(&case)?;
         let level = simulated.and_then(|scope| scope.delays);
-        let omits_delays = case.has_programs() && needs_delays(case.bounds.delays, level);
+        if case.has_programs() && !needs_delays(case.bounds.delays, level) {
+            case.bounds.allow(FaultKind::Delay, Some(0));
+        }
         // By default, a case gets a clock advance if its code compares a time with the clock. If
         // the simulator finished its search, it has already decided that. Otherwise, assume that
         // any step that reads the clock needs one.
@@ -131,30 +133,29 @@ impl Checker<'_> {
             case.bounds.clock = 1;
         }
         let lead = "on a real server, Rowlock cannot make a lease expire or a timeout fire; if your \
-                    code has neither, ";
-        let advice = if case.has_default_clock && case.bounds.clock > 0 {
-            Some(Note::hint(format!("{lead}set ")).setting(Setting::ClockBound, " to 0"))
-        } else {
-            let others = case.bounds.retaining(|kind| kind != FaultKind::Delay);
-            omits_delays
-                .then(|| Note::hint(lead).setting_to(Setting::Faults, &others.fault_list(), ""))
-        };
+                    code has neither, set ";
+        let advice = (case.has_default_clock && case.bounds.clock > 0)
+            .then(|| Note::hint(lead).setting(Setting::ClockBound, " to 0"));
         let searched = ServerCase {
-            left_out: leave_out(&mut case, omits_delays, self.config),
+            left_out: leave_out(&mut case, self.config),
             note: Some(format!("continued on {server}: {reason}")),
             ..ServerCase::new(case)
         };
-        Proxy::check_supported(&searched.case).map_err(Failure::Environment)?;
+        Proxy::check_supported(&with_injectable_faults(&searched.case))
+            .map_err(Failure::Environment)?;
         let mut options = SearchOptions::of_check(self.config, selected.case);
-        if options.time_limit.is_zero() {
-            options.time_limit = DEFAULT_TIME_LIMIT;
-        }
-        if selected.case.has_programs() {
-            let limit = duration_text(options.time_limit.as_millis() as u64);
+        if searched
+            .case
+            .processes
+            .iter()
+            .any(|process| matches!(process.body, Body::External(_)))
+        {
             self.progress.notify(&format!(
-                "continuing on {server} for up to {limit}, where the programs are restarted for every \
-                 order of statements and their sleeps take real time: {reason}"
+                "continuing on {server}, where the programs are restarted for every order of \
+                 statements: {reason}"
             ));
+        } else if options.time_limit.is_zero() {
+            options.time_limit = SCRIPT_TIME_LIMIT;
         }
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
@@ -279,7 +280,7 @@ fn has_step_with_clock(case: &Case) -> bool {
 }
 
 /// Removes from a case what a server cannot explore, and returns the name of each part.
-fn leave_out(case: &mut Case, has_delays: bool, config: &CheckOptions) -> Vec<String> {
+fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
     let mut names = Vec::new();
     case.guarantees.retain(|guarantee| {
         let name = format!("the check `{guarantee}`");
@@ -287,13 +288,17 @@ fn leave_out(case: &mut Case, has_delays: bool, config: &CheckOptions) -> Vec<St
         names.extend((!is_kept && !names.contains(&name)).then_some(name));
         is_kept
     });
+    // The faults that programs do not get are listed in their table of faults instead.
+    let is_script = !case.has_programs();
     let bounds = &mut case.bounds;
     let options = &config.explore;
     let requested = [
         ("clock advances", std::mem::take(&mut bounds.clock) > 0),
-        ("terminated sessions", std::mem::take(&mut bounds.kills) > 0),
+        (
+            "terminated sessions",
+            is_script && std::mem::take(&mut bounds.kills) > 0,
+        ),
         ("cancellations", std::mem::take(&mut bounds.cancels) > 0),
-        ("delays", has_delays),
         (
             "alternative query plans",
             options.plans.or(case.plans) == Some(PlanMode::All),

@@ -7,7 +7,6 @@ use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 
 use super::check::Checker;
-use super::fallback::DEFAULT_TIME_LIMIT;
 pub(crate) use super::servers::{Servers, target_for};
 use super::servers::{TimeLimit, get_or_open};
 use super::suite::SelectedCase;
@@ -65,10 +64,7 @@ impl Checker<'_> {
         }
         let searched = ServerCase::new(self.context(selected).checked_case());
         let target = target_for(&searched.case, self.config.real.as_ref())?;
-        let mut options = SearchOptions::of_check(self.config, selected.case);
-        if searched.case.has_programs_on_sqlite() && options.time_limit.is_zero() {
-            options.time_limit = DEFAULT_TIME_LIMIT;
-        }
+        let options = SearchOptions::of_check(self.config, selected.case);
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
             let attempt = backend.search(&options)?;
@@ -97,16 +93,6 @@ impl Checker<'_> {
         searched: ServerCase,
         work: impl FnOnce(&mut Self, &mut dyn Backend) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if selected.case.live.enqueue.is_some() {
-            let message = if selected.case.has_programs_on_sqlite() {
-                "workers that never exit cannot be checked on SQLite; add the jobs in the setup, and let each worker \
-                 exit when it finds no work, or when ROWLOCK_IDLE_FILE tells it that it is idle"
-            } else {
-                "workers that never exit can be checked only on the simulator, because the clock of a \
-                 real server cannot be advanced; use --confirm to repeat a finding on a real server"
-            };
-            return Err(Failure::Usage(message.to_owned()));
-        }
         let context = self.context(selected);
         // Take the proxies out of `self` for now, because the backend borrows one of them while
         // `work` borrows `self`.

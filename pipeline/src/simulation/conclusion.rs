@@ -14,7 +14,7 @@ use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
 /// The factor by which a note suggests raising a budget that has ended a search. How many steps the
 /// rest of a search needs is not known before it has finished.
-const SUGGESTED_GROWTH: u64 = 10;
+pub(crate) const SUGGESTED_GROWTH: u64 = 10;
 
 /// What the stages of one check have found.
 pub(super) struct Stages {

@@ -5,7 +5,7 @@
 
 pub(crate) mod attempt;
 mod by_fault;
-mod conclusion;
+pub(crate) mod conclusion;
 pub(crate) mod coverage;
 pub(crate) mod debugging;
 mod episodes;

@@ -14,10 +14,10 @@ use super::conclusion::{has_stopped_at_violation, is_proof};
 
 /// The number of wake-ups for which a search first follows a worker that keeps polling. That covers a
 /// sleep before the first poll and one in the handler.
-pub(super) const FIRST_WAKEUPS: u32 = 2;
+pub(crate) const FIRST_WAKEUPS: u32 = 2;
 
 /// The number of wake-ups beyond which the work of such a worker is left to the episodes.
-const LAST_WAKEUPS: u32 = 16;
+pub(crate) const LAST_WAKEUPS: u32 = 16;
 
 /// A further stage of the check of a case on the simulator.
 ///

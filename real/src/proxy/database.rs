@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::work::Allowance;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::SetupStep;
 use tokio::runtime::Runtime;
@@ -184,6 +185,8 @@ impl Database {
 
     /// Runs the programs and the scripts of the setup on the empty database.
     fn run_setup(&self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        // A large setup would otherwise leave no steps of the budget for the search.
+        let _uncounted = Allowance::extra(u64::MAX);
         for step in &case.setup_steps {
             match step {
                 SetupStep::Program(command) => {

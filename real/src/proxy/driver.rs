@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
-use rowlock_program::driver::horizon;
+use rowlock_model::work;
+use rowlock_program::driver::{Pace, horizon};
 use rowlock_program::{
     ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile,
@@ -89,6 +90,8 @@ pub(crate) struct Reaction {
     /// Whether Rowlock has signaled to the program that it is idle. A worker can ask for this
     /// signal, in order to exit when it has no more work.
     is_told_idle: bool,
+    /// Whether a sleep of the program was [skipped](WhenIdle::skips_sleeps).
+    has_woken: bool,
     /// Whether a thread of the program has been stopped before a lock operation on its SQLite file.
     pub(super) is_stopped: bool,
     /// The HTTP responses that the program has finished sending, in sorted order.
@@ -118,6 +121,7 @@ impl Reaction {
             closed,
             exit,
             stdout: _,
+            has_woken: _,
             events,
             is_told_idle,
             is_stopped,
@@ -351,6 +355,10 @@ pub(crate) struct ProgramDriver {
     /// The timers that the schedule has let expire during the program's wait for a reply. They expire
     /// before the reply arrives, instead of together with it.
     pub(crate) due_timers: Option<DueTimers>,
+    /// How fast the program's clock jumps while a sleep is [skipped](WhenIdle::skips_sleeps).
+    pub(crate) pace: Pace,
+    /// How many more sleeps may be skipped, or `None` if there is no limit.
+    pub(crate) wakeups_left: Option<u32>,
     pub(crate) instance: Option<Instance>,
     /// The index of the program's current node in the trie of recorded reactions. It is `None` if
     /// the reactions are no longer recorded or reused in this run.
@@ -409,6 +417,8 @@ impl ProgramDriver {
             elapsed: Duration::ZERO,
             horizon: horizon(Duration::ZERO),
             due_timers: None,
+            pace: Pace::FINE,
+            wakeups_left: None,
             instance: None,
             node: root,
             skipped: Vec::new(),
@@ -445,6 +455,9 @@ impl ProgramDriver {
         if reaction.is_told_idle {
             histories.told_idle.insert(Arc::clone(&self.label));
         }
+        if let Some(left) = &mut self.wakeups_left {
+            *left = left.saturating_sub(reaction.has_woken.into());
+        }
         if self.is_free {
             return Ok(reaction);
         }
@@ -466,6 +479,7 @@ impl ProgramDriver {
         Some(ProgramDriver {
             instance: Some(instance.ok()?),
             horizon: self.horizon,
+            pace: self.pace,
             ..ProgramDriver::new(label, program, None)
         })
     }
@@ -513,6 +527,8 @@ impl ProgramDriver {
                 Reuse::Always => !histories.exhausted.contains(&self.label),
             }
         {
+            // The program does not run, but the server still executes its statements.
+            work::charge(1);
             self.skipped.push((edge, at));
             self.has_reused = true;
             self.node = Some(at);

@@ -153,6 +153,9 @@ pub(crate) struct Policy {
     pub(crate) timeouts: Vec<Timeouts>,
     /// Whether the programs have virtual timers, which fire only when the caller wakes the program.
     pub(crate) controls_timers: bool,
+    /// How many sleeps of each program are skipped before it is left to [rest](Execution::is_resting).
+    /// With `None`, all sleeps are skipped on SQLite, and take real time on a server.
+    pub(crate) wakeups: Option<u32>,
     /// Whether Rowlock never signals to a program that it is idle, even if the program has asked
     /// for that signal. A worker then keeps running, as it does in the check of workers that never
     /// exit.
@@ -468,6 +471,14 @@ impl<'a> Execution<'a> {
             self.connections[at].abandon();
         }
         self.settle()
+    }
+
+    /// Sends the request that is held on the connection `at`, and kills its process before the reply is
+    /// delivered.
+    pub(crate) fn crash_before_reply(&mut self, at: usize) -> Result<(), Halt> {
+        self.start(at, true);
+        self.await_server()?;
+        self.crash(self.connections[at].process)
     }
 
     /// Terminates the server session of a connection, as an injected fault.

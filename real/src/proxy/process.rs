@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_program::driver::horizon;
+use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, horizon};
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Event, Step, StepAction, default_isolation};
@@ -292,6 +292,11 @@ impl Execution<'_> {
                         // Record nothing on SQLite, because replaying a recording would not change
                         // the database file.
                         _ if is_on_sqlite => None,
+                        // Each copy repeats the random numbers of its own seed, which another
+                        // copy must not be given.
+                        Reuse::Agreed if self.policy.wakeups.is_some() => {
+                            self.policy.tries_order().then_some(&label)
+                        }
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
@@ -301,12 +306,18 @@ impl Execution<'_> {
                     driver.allows_network = external.supervision.allow_network;
                     driver.files = files.clone();
                     driver.horizon = horizon(Duration::from_millis(case.bounds.max_delay_ms));
+                    driver.wakeups_left = self.policy.wakeups;
+                    if is_on_sqlite {
+                        driver.pace = Pace::EXACT;
+                    }
                     driver.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());
                     driver.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
                         seed,
-                        has_virtual_time: self.policy.controls_timers || is_on_sqlite,
+                        has_virtual_time: self.policy.controls_timers
+                            || is_on_sqlite
+                            || self.policy.wakeups.is_some(),
                         wall_micros: None,
                     });
                     Client::Program(driver)
@@ -421,6 +432,8 @@ impl Execution<'_> {
         let is_self_contained = driver.has_virtual_time() && !driver.may_use_network();
         let patience = if is_self_contained {
             Duration::ZERO
+        } else if driver.wakeups_left.is_some() {
+            patience.min(RESPONSE_PATIENCE)
         } else {
             patience
         };
@@ -429,12 +442,18 @@ impl Execution<'_> {
             // do not determine.
             driver.leave_trie(&mut self.histories, self.interrupt)?;
         }
+        let may_wake = driver
+            .wakeups_left
+            .map_or(self.file.is_some(), |left| left > 0);
         let when_idle = WhenIdle {
             // The timers that are due precede a reply that is already on its way.
             is_told: !has_outstanding
                 && !self.policy.withholds_idle_signal
                 && !matches!(input, Input::DueTimers(_)),
-            skips_sleeps: self.file.is_some() && is_patient && !self.policy.controls_timers,
+            skips_sleeps: may_wake
+                && !has_outstanding
+                && is_patient
+                && !self.policy.controls_timers,
             patience,
         };
         let mut reaction = driver.feed(input, when_idle, &mut self.histories, self.interrupt)?;

@@ -39,11 +39,12 @@ pub use self::options::{
     LazyTable, Orders, RacedRequest, RecordedRequest, RecordedTest, SearchLimits, SearchOptions,
     ServerCommand, ServerProfile, TimeSlice,
 };
-use self::run::{initial_seeds, retry};
+use self::run::{Processes, initial_seeds, optional, retry};
 use self::server::checks::OBSERVABLE;
+pub use self::server::polling::UNSEARCHED_WAKEUPS;
 pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
 use self::server::{ServerRunner, probe};
-pub use self::stages::Expiry;
+pub use self::stages::{Expiry, FaultCoverage};
 use self::stages::{Findings, SerialRuns, StageResults};
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError};
 use crate::proxy::connection::Unscheduled;
@@ -81,6 +82,10 @@ pub struct Trial<'a> {
 pub struct SearchResult {
     /// The verdict, with all violations.
     pub exploration: Exploration,
+    /// What the runs have established under each kind of fault.
+    pub coverage: FaultCoverage,
+    /// Why the search has stopped early, if a limit or [`SearchOptions::interrupt`] has stopped it.
+    pub limit: Option<String>,
     /// The errors in the concurrent runs.
     pub errors: Errors,
     /// Describes a statement that could race with another process in the middle of its execution. A
@@ -103,6 +108,10 @@ impl SearchResult {
         results: StageResults<'_>,
         result: Result<Verdict, Halt>,
     ) -> Result<SearchResult, Halt> {
+        let limit = match &result {
+            Err(Halt::Limit(reason)) => Some(reason.clone()),
+            _ => None,
+        };
         let scope = scope(runner, results.options.orders);
         let mut exploration = results.conclude(runner, result, scope)?;
         let stops_when_idle = !runner.told_idle.is_empty();
@@ -110,6 +119,8 @@ impl SearchResult {
         let watch = runner.watch.as_ref();
         Ok(SearchResult {
             exploration,
+            limit,
+            coverage: results.coverage(),
             errors: results.search.activity.errors,
             has_read_clock: results.search.activity.has_read_clock,
             inner_race: results.search.activity.inner_race,
@@ -194,12 +205,42 @@ impl Proxy {
         })
     }
 
+    /// Runs the processes of a case once, and returns whether a program keeps sleeping and waking up
+    /// instead of exiting. Its search then needs a bound on [wake-ups](SearchOptions::wakeups).
+    ///
+    /// # Errors
+    /// Fails if the setup does. Any problem of the processes is left to the search, and gives false.
+    pub fn keeps_polling(&mut self, options: &SearchOptions<'_>) -> Result<bool, ProxyError> {
+        self.forget_other_setup(options)?;
+        let options = SearchOptions {
+            wakeups: Some(0),
+            ..*options
+        };
+        with_runner(&mut self.database, &options, |runner| {
+            retry(runner, Discarded::Everything, |runner| {
+                let policy = runner.serial_policy();
+                runner.execute(
+                    policy,
+                    Processes::Unrecorded,
+                    options.interrupt,
+                    |run, _| Ok(optional(run.keeps_polling(options.case))? == Some(true)),
+                )
+            })
+        })
+    }
+
     /// Finds out whether a delay changes what the programs of a case on SQLite do, as it does if it
     /// lets a lease expire. That takes about two runs for each commit of a serial run.
     ///
     /// # Errors
     /// See [`ProxyError`]. A limit or a run that does not end is reported as unsupported.
     pub fn find_expiry(&mut self, options: &SearchOptions<'_>) -> Result<Expiry, ProxyError> {
+        // Waiting for an unfinished job takes many wake-ups, whose steps are not compared.
+        let options = &SearchOptions {
+            finishes_jobs: false,
+            ..*options
+        };
+        self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {
             runner.policy.stop_rules.may_start_late = true;
             retry(runner, Discarded::Everything, |runner| {
@@ -368,6 +409,7 @@ fn with_runner<T>(
             local_statements: case.bounds.drops == 0,
             parses: true,
         },
+        wakeups: options.wakeups,
         patience: options.limits.program_timeout,
         idle_timeout: Some(options.limits.program_timeout),
         // Every blocked statement checks for a deadlock almost at once. The server therefore aborts
@@ -376,8 +418,10 @@ fn with_runner<T>(
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
         ..Policy::default()
     };
-    if case.has_programs_on_sqlite() {
+    if case.has_programs_on_sqlite() || options.wakeups.is_some() {
         policy.seeds = initial_seeds(case, options.seed);
+    }
+    if case.has_programs_on_sqlite() {
         policy.stop_rules = StopRules {
             level: StopLevel::Transactions,
             has_test_refusals: true,
@@ -470,7 +514,7 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
     let unused = [BoundKind::Preemptions, BoundKind::Plans];
     Scope {
         schedules_file_locks: is_on_sqlite,
-        seeds: is_on_sqlite.then_some(1),
+        seeds: (!runner.policy.seeds.is_empty()).then_some(1),
         unused: unused.into_iter().filter(|_| is_on_sqlite).collect(),
         server: runner.database.dbms.version(),
         switches: match orders {

@@ -31,6 +31,15 @@ pub struct SearchOptions<'a> {
     pub limits: SearchLimits,
     /// Which interleavings of the processes' statements the search tries.
     pub orders: Orders,
+    /// The number of wake-ups for which the search follows each program, if the programs are workers
+    /// that keep polling. Their sleeps then take no real time, which needs the supervisor.
+    pub wakeups: Option<u32>,
+    /// Whether such workers are followed further, in one order, as long as a property that is checked at
+    /// the end is false. Otherwise the job of such a run counts as unfinished at once.
+    pub finishes_jobs: bool,
+    /// Whether a search of all orders first covers those without a fault, and then those with each kind
+    /// of fault alone. It has then established something even if its [budget](rowlock_model::work) ends.
+    pub divides_faults: bool,
     /// Whether to continue after a violation of a built-in check, in order to find further races.
     /// Such a violation is then reported only if a second run reproduces it. Regardless of this
     /// flag, a search continues after a result that is only for review, and stops at the violation
@@ -40,7 +49,7 @@ pub struct SearchOptions<'a> {
     /// case then runs only if it differs from that of the previous search.
     pub test: Option<&'a RecordedTest>,
     /// The seed for the random numbers of programs that use a SQLite file. Programs that use a
-    /// database server get real random numbers.
+    /// database server get real random numbers, unless their [wake-ups](Self::wakeups) are bounded.
     pub seed: u64,
     /// A function that is called whenever a run waits. It can stop the search by returning `Break`
     /// with a reason.
@@ -60,6 +69,9 @@ impl<'a> SearchOptions<'a> {
             case,
             limits,
             orders: Orders::All,
+            wakeups: None,
+            finishes_jobs: true,
+            divides_faults: false,
             keeps_going: false,
             test: None,
             seed: 0,

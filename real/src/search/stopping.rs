@@ -60,6 +60,7 @@ fn run_without_signal(
     let case = runner.case;
     let policy = Policy {
         controls_timers: true,
+        wakeups: None,
         withholds_idle_signal: true,
         seeds: initial_seeds(case, 0),
         ..runner.serial_policy()

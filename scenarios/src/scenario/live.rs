@@ -25,6 +25,9 @@ pub struct Live {
     pub searches_first: bool,
     /// Whether the user has chosen the kinds of faults.
     pub names_faults: bool,
+    /// Whether delays are allowed only by default, beside faults that the user has chosen with a key such
+    /// as `bounds.crashes`.
+    pub implies_delay: bool,
     /// Whether the setup adds job 1. See [`Case::with_first_job`].
     pub has_first_job: bool,
     /// The seed, unless the caller chooses one.

@@ -376,6 +376,7 @@ fn bounds(
     let has = |key: &str| nested.as_ref().is_some_and(|bounds| bounds.has(key));
     let has_counts = ["crashes", "kills", "drops", "delays"].into_iter().any(has);
     live.names_faults = has_counts || has("faults");
+    live.implies_delay = has_counts && !has("delays");
     if table.has("handled") && !live.names_faults {
         allow_all_faults(&mut bounds);
     }

@@ -257,13 +257,14 @@ impl ProgramDriver {
         driver::settle(&mut step)?;
         if let Some(limit) = sleep_limit.filter(|_| step.awaits_timer()) {
             let pace = if when_idle.skips_sleeps {
-                Pace::EXACT
+                self.pace
             } else {
                 Pace::FINE
             };
             // How the sleep has ended need not be passed on. The reaction shows whether the program
             // has acted, and the scope of a search on a server excludes all timers.
             driver::sleep(&mut step, limit, pace)?;
+            step.reaction.has_woken = when_idle.skips_sleeps;
         }
         Ok(step.reaction)
     }

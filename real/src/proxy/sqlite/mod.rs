@@ -307,7 +307,7 @@ impl Execution<'_> {
     /// Attributes the next accesses to the SQLite file (the next [`FileStep`]) to `process`. This
     /// is needed when the process acts without a stopped thread being resumed, as when it gets an
     /// HTTP request or crashes.
-    pub(super) fn attribute_file_step(&mut self, process: usize) {
+    pub(crate) fn attribute_file_step(&mut self, process: usize) {
         self.file
             .iter_mut()
             .for_each(|file| file.mover = (process, None));

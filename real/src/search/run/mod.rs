@@ -224,12 +224,31 @@ pub(crate) enum Prefix<'a> {
     BeforeRewriting(&'a [(usize, Move)]),
 }
 
+/// When the properties that are checked at the end, such as "no job is lost", became true in a run of
+/// workers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Completion {
+    /// Within the steps whose order the search varies.
+    #[default]
+    InSearch,
+    /// During later wake-ups, which were run in only one order.
+    Later,
+    /// Not while the workers were followed. The text says what was missing. That is no violation,
+    /// because a later poll or a restarted worker might still do the work.
+    Unfinished(String),
+}
+
 /// The result of a concurrent run.
 #[derive(Debug, Default)]
 pub(crate) struct RunRecord {
     pub(crate) path: Path,
     /// Whether the run was stopped at a violation, before all processes had finished.
     pub(crate) is_cut: bool,
+    /// Whether a worker was left asleep after its last [wake-up](SearchOptions::wakeups).
+    pub(crate) has_resting_worker: bool,
+    pub(crate) completion: Completion,
+    /// Whether a job was handled again after a fault, which the contract of a job queue allows.
+    pub(crate) has_repetition: bool,
     pub(crate) events: Vec<Event>,
     /// The violations that can be detected without a comparison with the serial runs, such as a
     /// leaked lock.

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 
 use super::Footprint;
@@ -28,6 +29,9 @@ pub(crate) enum Move {
     Lose(usize, Loss),
     /// The process with this index crashes.
     Crash(usize),
+    /// The pending request of the connection runs, and its program crashes before it gets the reply. A
+    /// worker can thus claim a job without handling it, although no statement lies between the two.
+    CrashBeforeReply(usize),
     /// The clocks of all programs on SQLite jump forward by this much. Every move must belong to a
     /// process, so this one is attributed to the first process.
     Delay(Duration),
@@ -35,7 +39,16 @@ pub(crate) enum Move {
 
 impl Move {
     pub(crate) fn is_fault(self) -> bool {
-        matches!(self, Move::Lose(..) | Move::Crash(_) | Move::Delay(_))
+        self.fault().is_some()
+    }
+
+    pub(crate) fn fault(self) -> Option<FaultKind> {
+        match self {
+            Move::Lose(..) => Some(FaultKind::Drop),
+            Move::Crash(_) | Move::CrashBeforeReply(_) => Some(FaultKind::Crash),
+            Move::Delay(_) => Some(FaultKind::Delay),
+            _ => None,
+        }
     }
 
     /// Returns this move with its connection index translated by `map`, or `None` if `map` returns
@@ -45,6 +58,7 @@ impl Move {
             Move::Release(at) => Move::Release(map(at)?),
             Move::Disconnect(at) => Move::Disconnect(map(at)?),
             Move::Lose(at, loss) => Move::Lose(map(at)?, loss),
+            Move::CrashBeforeReply(at) => Move::CrashBeforeReply(map(at)?),
             other => other,
         })
     }

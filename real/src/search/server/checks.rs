@@ -33,6 +33,11 @@ pub(crate) struct Checks<'a> {
     start: Option<Start>,
     /// The index of the first process whose failure has been reported as a violation.
     pub(crate) failed: Option<usize>,
+    /// Whether the search has injected a fault into the run. A search has only one job, so that excuses
+    /// any later repetition under the contract of a job queue.
+    pub(crate) has_fault: bool,
+    /// Whether such a repetition has been excused.
+    pub(crate) has_repetition: bool,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
     /// For each property by name, the error of its query if that has failed every time so far, or
@@ -61,6 +66,8 @@ impl<'a> Checks<'a> {
             oracle,
             start,
             failed: None,
+            has_fault: false,
+            has_repetition: false,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             breach: None,
             invalid: BTreeMap::new(),
@@ -121,7 +128,11 @@ impl<'a> Checks<'a> {
                     };
                     let state = &mut self.monitors[at].1;
                     let result = monitor.observe(state, process, &event, rows.as_deref());
-                    self.report_monitor(run, at, result);
+                    if self.has_fault && monitor.excusable_job(&event).is_some() {
+                        self.has_repetition |= result != MonitorResult::Ok;
+                    } else {
+                        self.report_monitor(run, at, result);
+                    }
                 }
                 Observation::Ended(process) => {
                     for (monitor, state) in &mut self.monitors {

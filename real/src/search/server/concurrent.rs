@@ -8,9 +8,11 @@ use rowlock_model::Outcome;
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::Test;
 
 use super::accesses::Tracker;
 use super::checks::Checks;
+use super::polling::{self, MAX_CHOICES};
 use super::sqlite::FileTracker;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
@@ -21,10 +23,6 @@ use crate::search::run::{
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The maximum number of scheduling decisions in one run. It stops a run in which a program polls
-/// forever.
-const MAX_CHOICES: u32 = 1_000;
 
 /// How long a run may continue once it has more steps than any other, as a multiple of the program
 /// timeout.
@@ -79,6 +77,7 @@ impl Execution<'_> {
             }
             Move::Lose(at, loss) => self.lose(at, loss),
             Move::Crash(process) => self.crash(process),
+            Move::CrashBeforeReply(at) => self.crash_before_reply(at),
             Move::Delay(duration) => {
                 self.delay(duration);
                 Ok(())
@@ -105,6 +104,12 @@ fn signature(events: &[Event]) -> u64 {
     events.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
+/// Returns whether a property requires that an event has been reported by the end of a run.
+fn needs_event(case: &Case) -> bool {
+    let mut tests = case.properties.iter().map(|property| &property.test);
+    tests.any(|test| matches!(test, Test::Event(event) if event.at_least > Some(0)))
+}
+
 /// Returns the possible next moves of each process. A move identifies a connection by its position
 /// among those of its own process. Unlike the index in the run, that does not depend on the order
 /// in which the processes have connected.
@@ -119,6 +124,15 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
             let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
             let losses = losses.map(|loss| Move::Lose(at, loss).map_connection(position));
             all[process].faults.extend(losses.into_iter().flatten());
+            // Only a property that needs an event can tell this crash from one after the reply.
+            if needs_event(case)
+                && case.may_crash(&case.processes[process])
+                && run.members[process].is_program()
+            {
+                all[process]
+                    .faults
+                    .extend(Move::CrashBeforeReply(at).map_connection(position));
+            }
         }
     }
     for (process, (enabled, member)) in all.iter_mut().zip(&run.members).enumerate() {
@@ -179,18 +193,11 @@ pub(super) fn follow(
             since = Instant::now();
         }
         if path.steps.len() > limits.depth.min(MAX_CHOICES) as usize || since.elapsed() > timeout {
-            let remedy = match run.file {
-                Some(_) => {
-                    "on SQLite a worker must exit, for example once ROWLOCK_IDLE_FILE tells it that it is idle"
-                }
-                None => "such workers can be checked only on the simulator",
-            };
-            return Err(Halt::Limit(format!(
-                "a run did not end; a program may be polling forever, and {remedy}"
-            )));
+            return Err(polling::endless());
         }
         let Some(default) = path.default_choice(&current) else {
-            if run.is_finished() {
+            record.has_resting_worker = run.has_resting_worker();
+            if run.is_finished() || record.has_resting_worker {
                 break;
             }
             if let Some(breach) = await_timer(run, checks)? {
@@ -231,7 +238,9 @@ pub(super) fn follow(
         let first_event = run.events.len();
         let waiters = run.connections.iter().filter(|c| c.is_busy());
         let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
+        checks.has_fault |= chosen.is_fault();
         run.perform(chosen)?;
+        run.wake_lock_holders()?;
         let (footprint, involved) = run.take_step(Some(chosen));
         let of_file =
             run.with_listener(|tracker: &mut FileTracker, run| tracker.take_step(run, choice));
@@ -256,6 +265,10 @@ pub(super) fn follow(
     }
     if let Some(tracker) = run.tracker() {
         tracker.complete(&mut path.steps);
+    }
+    if record.has_resting_worker || (case.live.has_first_job && run.policy.wakeups.is_some()) {
+        polling::finish_work(run, checks, plan.options, &mut record)?;
+        return Ok(record);
     }
     match checks.at_end(run)? {
         Some(breach) => record.breaches.push(breach),

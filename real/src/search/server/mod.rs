@@ -7,6 +7,7 @@ mod concurrent;
 mod coverage;
 mod lazy;
 mod outcome;
+pub(super) mod polling;
 pub(super) mod probe;
 mod serial;
 mod sqlite;
@@ -238,6 +239,7 @@ impl Runner for ServerRunner<'_> {
                 return Err(Halt::Retry(Retry::ReorderedDeadlines));
             }
             let mut record = record?;
+            record.has_repetition = checks.has_repetition;
             run.check_assumptions(case, watch)?;
             if !run.activity.may_have_written {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();

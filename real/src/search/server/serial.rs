@@ -141,7 +141,9 @@ impl Execution<'_> {
             let is_busy = self
                 .connections_of(process)
                 .any(|at| self.connections[at].is_busy());
-            if !is_busy && (self.members[process].phase == Phase::Ended || is_done(self)) {
+            let has_stopped =
+                self.members[process].phase == Phase::Ended || self.is_resting(process);
+            if !is_busy && (has_stopped || is_done(self)) {
                 return Ok(true);
             }
             sleeps += 1;

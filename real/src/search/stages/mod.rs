@@ -16,6 +16,7 @@
 mod copies;
 mod counterexample;
 mod deadlines;
+mod faults;
 mod findings;
 mod fix;
 mod locate;
@@ -38,6 +39,7 @@ use self::counterexample::Counterexample;
 pub(super) use self::counterexample::{breach_of, is_judged};
 pub use self::deadlines::Expiry;
 pub(super) use self::deadlines::find_expiry;
+pub use self::faults::FaultCoverage;
 pub(super) use self::findings::Findings;
 pub(super) use self::fix::try_fix;
 use self::locate::locate;

@@ -8,9 +8,10 @@ use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_model::{ErrorClass, Guarantee, Property};
+use rowlock_model::{ErrorClass, Guarantee, Property, fault};
 use rowlock_oracle::Oracle;
 
+use super::faults::FaultCoverage;
 use super::findings::Findings;
 use super::search::Search;
 use super::serial::{SerialRuns, find_serial_failures, run_serial_orders};
@@ -135,6 +136,10 @@ impl<'a> StageResults<'a> {
         if matches!(verdict, Verdict::Incomplete(_)) {
             all.retain(|leftover| !leftover.rules_out_holds());
         }
+        // A run that is cut at a violation has not reached the bound, but a search for a fix would.
+        if self.search.parts.has_resting_worker || verdict.violation().is_some() {
+            all.extend(self.options.wakeups.map(Leftover::later_wakeups));
+        }
         let is_about_all_orders = matches!(
             verdict,
             Verdict::Holds
@@ -158,6 +163,18 @@ impl<'a> StageResults<'a> {
             all.push(Leftover::new(LeftoverKind::Limit, reason));
         }
         all
+    }
+
+    /// Returns what the runs have established under each kind of fault.
+    pub(crate) fn coverage(&self) -> FaultCoverage {
+        let parts = &self.search.parts;
+        parts.coverage(match self.options.wakeups {
+            _ if !self.search.is_sound() || self.findings.has_unreproduced => {
+                fault::Orders::Partial
+            }
+            Some(count) if parts.has_resting_worker => fault::Orders::UpToWakeups(count),
+            _ => fault::Orders::All,
+        })
     }
 
     /// Combines the result of the stages with the findings, the counts and the notes.

@@ -12,13 +12,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::ErrorClass;
-use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::verdict::{Counts, Verdict};
 use rowlock_oracle::{Judgment, PropertyFacts, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
 
 use super::counterexample::Counterexample;
+use super::faults::FaultParts;
 use super::pauses::{PausedRuns, promising_orders};
 use super::serial::SerialRuns;
 use super::unfolding::Unfolding;
@@ -51,6 +52,7 @@ pub(crate) struct Search<'a> {
     pub(crate) activity: Activity,
     pub(super) pauses: PausedRuns,
     pub(super) unfolding: Unfolding,
+    pub(super) parts: FaultParts,
     /// With [`Orders::Promising`], the beginnings of the orders that have yet to be run.
     promising: VecDeque<Order>,
     /// The number of preemption bounds in [`BOUNDS`] for which all orders have been covered.
@@ -77,6 +79,7 @@ impl<'a> Search<'a> {
             activity: Activity::default(),
             pauses: PausedRuns::default(),
             unfolding: Unfolding::new(options.case),
+            parts: FaultParts::new(options),
             promising: VecDeque::new(),
             completed_bounds: 0,
             fruitless_runs: 0,
@@ -109,9 +112,20 @@ impl<'a> Search<'a> {
                 self.warm_ups += 1;
                 return Err(Halt::Retry(Retry::WarmUp));
             }
+            if self.parts.must_yield() {
+                self.end_part(false);
+            }
+            let Some(bounds) = self.parts.current() else {
+                return Ok(None);
+            };
+            self.unfolding.allow_faults(bounds);
             let Some(prefix) = self.next_prefix()? else {
                 self.check_variation(runner, serial)?;
-                return Ok(None);
+                self.end_part(true);
+                if self.has_missed_work() {
+                    return Ok(None);
+                }
+                continue;
             };
             self.fruitless_runs += 1;
             let found = self.run(runner, serial, Prefix::Exact(&prefix))?;
@@ -119,6 +133,24 @@ impl<'a> Search<'a> {
                 return Ok(Some(found));
             }
         }
+    }
+
+    fn end_part(&mut self, is_complete: bool) {
+        self.parts.advance(is_complete);
+        if self.parts.current().is_some() {
+            self.completed_bounds = 0;
+        }
+    }
+
+    /// Returns whether the runs so far have not reached the work of the workers, so that runs with faults
+    /// would be wasted. A `sometimes` condition is the exception, since it may need a fault.
+    fn has_missed_work(&self) -> bool {
+        let is_vacuous = !matches!(
+            self.verdict(),
+            Verdict::Holds | Verdict::Vacuous(VacuousReason::NeverHappened(_))
+        );
+        (self.parts.has_resting_worker && is_vacuous)
+            || self.parts.unfinished_without_fault().is_some()
     }
 
     /// Checks, after the last order, whether the processes [behave differently from run to
@@ -160,6 +192,11 @@ impl<'a> Search<'a> {
             return Err(Halt::Limit(format!("limit of {states} states")));
         }
         let unfolding = &mut self.unfolding;
+        if self.options.wakeups.is_some()
+            && let Some(order) = unfolding.earliest_untried_fault()
+        {
+            return Ok(Some(order));
+        }
         match (self.options.orders, self.counts.executions) {
             (Orders::Promising, 0) => Ok(Some(Order::new())),
             (Orders::Promising, _) => Ok(self.promising.pop_front()),
@@ -196,7 +233,12 @@ impl<'a> Search<'a> {
         serial: &mut SerialRuns,
         prefix: Prefix<'_>,
     ) -> Result<Vec<Counterexample>, Halt> {
-        let options = self.options;
+        let (Prefix::Exact(moves) | Prefix::BeforeRewriting(moves)) = prefix;
+        // Once some faults have left a job unfinished, finishing it in other runs would prove nothing.
+        let options = &SearchOptions {
+            finishes_jobs: !self.parts.has_unfinished_job(moves),
+            ..*self.options
+        };
         let plan = RunPlan {
             options,
             oracle: serial.oracle.as_ref(),
@@ -228,6 +270,7 @@ impl<'a> Search<'a> {
         self.counts.statements += sent.count() as u64;
         self.counts.transitions += run.path.steps.len() as u64;
         self.counts.waits += run.waits;
+        self.parts.add_run(&run);
         self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
         self.run_leftovers = run.leftovers;
@@ -314,6 +357,10 @@ impl<'a> Search<'a> {
             Some(Leftover::new(LeftoverKind::Unexercised, &reason))
         });
         let mut all = self.run_leftovers.clone();
+        all.extend(self.parts.unfinished_without_fault().map(|text| {
+            let reason = format!("a job may be lost even without a fault, since {text}");
+            Leftover::new(LeftoverKind::Wakeups, &reason)
+        }));
         all.extend(gap.map(|gap| gap.at(runs)));
         all
     }
@@ -332,6 +379,11 @@ impl<'a> Search<'a> {
             .map_or(Verdict::Holds, Verdict::Vacuous)
     }
 
+    /// Returns whether the runs so far have exercised the processes, and nothing was left out of them.
+    pub(super) fn is_sound(&self) -> bool {
+        self.verdict() == Verdict::Holds && !self.is_incomplete()
+    }
+
     /// Returns the verdict `incomplete` for a search that a limit has stopped. If all orders with
     /// up to some number of preemptions have passed, the verdict says so. It makes no such claim if
     /// `has_unrepeatable` is set, which means that some order had different results in two runs,
@@ -339,8 +391,8 @@ impl<'a> Search<'a> {
     pub(super) fn stopped(&self, reason: String, has_unrepeatable: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.counts.executions);
         let reason = IncompleteReason::Stopped(reason).at(runs);
-        let is_sound =
-            self.verdict() == Verdict::Holds && !self.is_incomplete() && !has_unrepeatable;
+        // The orders of an earlier part lack some of the faults that the scope lists.
+        let is_sound = self.is_sound() && !has_unrepeatable && self.parts.is_last();
         Verdict::Incomplete(match BOUNDS[..self.completed_bounds].last() {
             Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
             _ => reason,
@@ -391,9 +443,8 @@ impl<'a> Search<'a> {
             // The search does not start if no serial order ends.
             uncompared: None,
             missed_condition: missed.map(|property| property.name.to_string()),
-            // Neither applies on a real server: a run that does not end stops the whole search, and
-            // the clock advances by itself.
-            lacks_end: false,
+            lacks_end: self.parts.has_resting_worker && !self.parts.has_searched_work,
+            // The clock of a real server advances by itself.
             waits_for_frozen_clock: false,
             needs_contention: case.needs_contention,
             may_have_contention: activity.may_have_contention,

@@ -12,7 +12,6 @@
 //! It also never runs two equivalent orders, even when the bound is raised.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::mem::discriminant;
 use std::sync::Arc;
 
 use rowlock_model::verdict::Bounds;
@@ -131,6 +130,14 @@ impl Unfolding {
             copies: Copies::new(case),
             bounds: case.bounds.clone(),
             ..Unfolding::default()
+        }
+    }
+
+    /// Sets the faults that the following orders may have.
+    pub(super) fn allow_faults(&mut self, bounds: &Bounds) {
+        if self.bounds != *bounds {
+            self.bounds.clone_from(bounds);
+            self.model.finished.clear();
         }
     }
 
@@ -357,14 +364,14 @@ impl Unfolding {
         }
         let is_allowed = |fault: &&Move| {
             let limit = match fault {
-                Move::Crash(_) => self.bounds.crashes,
+                Move::Crash(_) | Move::CrashBeforeReply(_) => self.bounds.crashes,
                 Move::Delay(_) => self.bounds.delays.unwrap_or(0),
                 _ => self.bounds.drops,
             };
             let earlier = state
                 .order
                 .iter()
-                .filter(|(_, chosen)| discriminant(chosen) == discriminant(fault));
+                .filter(|(_, chosen)| chosen.fault() == fault.fault());
             limit > 0 && earlier.count() < limit as usize
         };
         for process in processes {
@@ -420,6 +427,36 @@ impl Unfolding {
             }
         }
         Ok(Some(Vec::new()))
+    }
+
+    /// Returns the start of an order that follows the first run up to its earliest step at which a fault
+    /// has not been tried, has that fault, and then switches to another process.
+    ///
+    /// [`next_prefix`](Self::next_prefix) begins with the faults at the end of a run. For workers that
+    /// keep polling, the job is done by then, and the budget could end before any fault has struck it.
+    pub(super) fn earliest_untried_fault(&self) -> Option<Order> {
+        let mut state = State::new(self.process_count);
+        for step in &self.paths.first()?.steps {
+            let event = self.predict(&state, step.choice)?;
+            let moves = self.moves(&state);
+            let mover = step.choice.0;
+            let is_untried = |choice: &&(usize, Move)| {
+                let strikes_mover = choice.0 == mover || matches!(choice.1, Move::Delay(_));
+                choice.1.is_fault() && strikes_mover && self.predict(&state, **choice).is_none()
+            };
+            if self.is_visible(event)
+                && let Some(fault) = moves.iter().find(is_untried)
+            {
+                let other = moves
+                    .iter()
+                    .find(|(at, next)| *at != mover && !next.is_fault());
+                state.order.push(*fault);
+                state.order.extend(other);
+                return Some(state.order);
+            }
+            self.push(&mut state, event);
+        }
+        None
     }
 
     /// Searches the model depth-first from `state`, for an order that has to be run: one that

@@ -492,7 +492,7 @@ impl Tracker {
         if is_observed || step.conflicts(&analysis.watched) {
             step.write(Object::Properties);
         }
-        if matches!(chosen, Some(Move::Lose(..) | Move::Crash(_))) {
+        if chosen.is_some_and(Move::is_fault) {
             step.write(Object::Faults);
         }
         (step, Vec::from_iter(processes))

@@ -6,6 +6,7 @@
 
 mod application;
 mod brute_force;
+mod faults;
 mod findings;
 mod fix;
 mod locate;

@@ -1,0 +1,82 @@
+"""Checks workers that poll a SQLite file or a real server forever."""
+
+import platform
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from rowlock import find_binary
+
+pytestmark = pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
+)
+
+QUEUE = """
+import os, sqlite3, sys, time
+
+db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+role = sys.argv[1]
+if role == "producer":
+    for line in sys.stdin:
+        db.execute("INSERT INTO job VALUES (?)", [int(line)])
+    time.sleep(3600)
+while True:
+    if role == "locked":
+        db.execute("BEGIN IMMEDIATE")
+    for (job,) in db.execute("SELECT id FROM job").fetchall():
+        if role != "dropping":
+            os.write(3, f"job {job} handled\\n".encode())
+        db.execute("DELETE FROM job WHERE id = ?", [job])
+    db.commit()
+    time.sleep(1)
+"""
+
+
+@pytest.mark.parametrize(
+    ("role", "options", "status", "expected"),
+    [
+        ("locked", "--faults none", 0, "none once all orders up to 2 wake-ups"),
+        ("locked", "--faults crash", 0, "crash twice"),
+        ("locked", "--faults kill", 3, "--faults none"),
+        ("locked", "--faults none --budget 1", 3, "the budget has run out"),
+        ("racy", "--faults none", 1, "none TWICE"),
+        ("dropping", "--faults none", 3, "a job may be lost even without a fault"),
+    ],
+)
+def test_the_contract_of_a_queue(tmp_path, role, options, status, expected):
+    (tmp_path / "schema.sql").write_text("CREATE TABLE job (id int PRIMARY KEY)")
+    (tmp_path / "jobs.py").write_text(QUEUE)
+    program = [sys.executable, "-S", "jobs.py"]
+    command = [find_binary(), "run", "--on", "sqlite", "--setup", "schema.sql", *options.split()]
+    command += ["--enqueue-command", shlex.join([*program, "producer"])]
+    command += ["--handled", "job {n} handled", "--", *program, role]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    report = " ".join((result.stdout + result.stderr).split())
+    assert result.returncode == status, report
+    assert expected in report
+
+
+CLAIM_BY_DELETING = """
+import os, psycopg, time
+
+db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+while True:
+    for (job,) in db.execute("DELETE FROM job RETURNING id"):
+        os.write(3, f"job {job} handled\\n".encode())
+    time.sleep(1)
+"""
+
+
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.long
+def test_a_server_tries_a_crash_between_a_claim_and_its_handler(tmp_path):
+    (tmp_path / "schema.sql").write_text("CREATE TABLE job (id int PRIMARY KEY)")
+    (tmp_path / "jobs.py").write_text(CLAIM_BY_DELETING)
+    command = [find_binary(), "run", "--on", "postgres", "--setup", "schema.sql"]
+    command += ["--enqueue", "INSERT INTO job VALUES ({n})", "--handled", "job {n} handled"]
+    command += ["--faults", "crash", "--", sys.executable, "jobs.py"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 3, result.stdout
+    assert "a crash may lose a job" in result.stdout
