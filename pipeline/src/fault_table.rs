@@ -1,7 +1,7 @@
 //! Derives the verdict of a check of programs from its [table of faults](FaultTable), on every
 //! backend.
 
-use rowlock_model::fault::{FaultKind, FaultRow, FaultTable};
+use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::scope::counted;
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
@@ -52,7 +52,14 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         } else if checked != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
-        headline += if rows().any(|row| row.repetition.is_some()) {
+        // A search that leaves out later polls does not see a job repeated once its lease has expired.
+        let may_miss_repetition = |row: &FaultRow| {
+            row.fault.is_some()
+                && row.is_checked()
+                && row.episodes == 0
+                && row.orders != Orders::All
+        };
+        headline += if rows().any(|row| row.repetition.is_some() || may_miss_repetition(row)) {
             "no job is lost, and only a fault repeats one"
         } else {
             "each job is handled once"
@@ -129,6 +136,9 @@ mod tests {
             headline(&table(&[Delay, Crash])),
             "no violation: with a delay or a crash, each job is handled once"
         );
+        let mut bounded = table(&[]);
+        bounded.row(Some(Crash)).orders = Orders::UpToWakeups(2);
+        assert!(headline(&bounded).ends_with("only a fault repeats one"));
         let mut partial = table(&FaultKind::ALL);
         let crashes = partial.row(Some(Crash));
         crashes.repetition = Some(Repetition::default());

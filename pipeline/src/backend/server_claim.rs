@@ -166,7 +166,7 @@ impl Claim<'_> {
                 table
                     .rows
                     .iter()
-                    .any(|row| row.fault == Some(kind) && row.orders > Orders::Partial)
+                    .any(|row| row.fault == Some(kind) && row.is_checked())
             };
             scope.bounds = scope.bounds.retaining(is_covered);
         }
@@ -176,7 +176,9 @@ impl Claim<'_> {
             .iter()
             .any(|property| property.when == When::AtEnd);
         let is_bounded = matches!(table.rows[0].orders, Orders::UpToWakeups(_));
+        let is_partial = table.rows.iter().any(|row| row.orders == Orders::Partial);
         let clauses = [
+            (!is_complete && is_partial).then(|| "faults in only some orders".to_owned()),
             (!is_complete && scope.bounds.faults().len() > 1)
                 .then(|| "one kind of fault at a time".to_owned()),
             self.case
