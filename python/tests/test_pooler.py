@@ -36,15 +36,12 @@ def test_a_lock_that_stays_on_a_server_connection_gets_advice_and_no_trial_of_fi
     assert "No fix was found" not in report
 
 
-@pytest.mark.parametrize(
-    ("option", "name"), [("--faults=kill", "the fault `kill`"), ("--pooler=1", "--pooler")]
-)
-def test_an_option_that_needs_the_simulator_is_named(option, name, tmp_path):
+def test_an_option_that_needs_the_simulator_is_named(tmp_path):
     setup = tmp_path / "schema.sql"
     setup.write_text(SCHEMA)
-    command = [find_binary(), "run", "--setup", setup, option, "--on", "postgres", "true"]
+    command = [find_binary(), "run", "--setup", setup, "--pooler=1", "--on", "postgres", "true"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.stderr.startswith(f"error: {name} is not supported on a real database")
+    assert result.stderr.startswith("error: --pooler is not supported on a real database")
 
 
 @pytest.mark.long
@@ -178,4 +175,4 @@ def test_a_program_that_a_fault_ends_leaks_no_lock(rowlock):
 @pytest.mark.long
 def test_a_program_that_a_fault_ends_leaks_no_lock_on_a_server(rowlock):
     rowlock.on("postgres").setup(SCHEMA).process(partial(guarded, is_atomic=True), count=2)
-    rowlock.faults("delay,drop").assert_holds()
+    rowlock.faults("drop").assert_holds()

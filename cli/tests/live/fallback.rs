@@ -205,7 +205,7 @@ fn omits_the_default_delay() -> TestResult {
     let without_delays = format!("{text}\n[bounds]\ndelays = 0");
     let (cases, errors) = check(&[text, without_delays], &["--allow-programs"], 3)?;
     assert_case(&cases[0], "incomplete", "notes", "cannot explore delays");
-    assert_case(&cases[0], "incomplete", "notes", "`bounds.delays` to 0");
+    assert_case(&cases[0], "incomplete", "notes", "`bounds.faults = ");
     assert_case(&cases[1], "holds", "notes", "continued on");
     assert!(errors.contains("restarted for every order"), "{errors}");
     Ok(())

@@ -314,9 +314,13 @@ fn mixes_programs_and_steps(client: &Client) -> TestResult {
 
 fn never_passes_what_it_cannot_check(client: &Client) -> TestResult {
     let brief = ["--program-timeout", "300ms", "--count", "1"];
-    for program in [["-c", "\\! sleep 100000"], ["-f", "polling.sql"]] {
+    // The program that polls never writes the table of the property.
+    for (program, verdict) in [
+        (["-c", "\\! sleep 100000"], "incomplete"),
+        (["-f", "polling.sql"], "vacuous"),
+    ] {
         let lines = client.run(&[&RUNS_ONCE, &REAL, &brief], &program, 3)?;
-        assert_eq!(lines[0]["verdict"], "incomplete", "{lines:?}");
+        assert_eq!(lines[0]["verdict"], verdict, "{lines:?}");
     }
     let lines = client.run(
         &[&REAL, &["--guarantee", "serializable"]],
