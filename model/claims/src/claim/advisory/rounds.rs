@@ -278,7 +278,8 @@ impl<'a, H: Host> Worker<'a, H> {
         Ok(())
     }
 
-    /// Stores the outcome of the first waiting job, and unlocks its key.
+    /// Stores the outcome of the first waiting job, and unlocks its key. A recoverable error, such
+    /// as a lock timeout, ends only that job, because the other jobs have already used an attempt.
     async fn settle_first(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         let shared = self.shared;
         let statements = shared.statements.settle.statements(settlement)?;
@@ -288,7 +289,12 @@ impl<'a, H: Host> Worker<'a, H> {
         let session = &mut **self.session.as_mut().ok_or(ClaimError::Closed)?;
         let host = shared.pool.host();
         let result = send_settlement(host, session, statements, &params, settlement, false).await;
-        let rows = self.forget_lost_connection(result)?.unwrap_or(1);
+        let rows = match self.forget_lost_connection(result) {
+            Err(error) if error.is_connection_lost() || error.recovery() == Recovery::GiveUp => {
+                return Err(error);
+            }
+            result => result.map(|rows| rows.unwrap_or(1)),
+        };
         let job = Vec::from_iter(self.waiting.pop_front());
         self.record_settled(job, settlement, rows)?;
         self.unlock().await
@@ -310,26 +316,27 @@ impl<'a, H: Host> Worker<'a, H> {
 
     fn record_acknowledged(&mut self, rows: u64) -> Result<(), ClaimError> {
         let jobs = std::mem::take(&mut self.finished);
-        self.record_settled(jobs, Settlement::Ack, rows)
+        self.record_settled(jobs, Settlement::Ack, Ok(rows))
     }
 
-    /// Records that the statement for the outcome of `jobs` has affected `rows` rows. If a session
-    /// that ignores the locks has deleted one of the rows, none of the jobs counts as settled,
-    /// because the count does not say which one it was.
+    /// Records that the statement for the outcome of `jobs` has affected `rows` rows, or has failed.
+    /// If a session that ignores the locks has deleted one of the rows, none of the jobs counts as
+    /// settled, because the count does not say which one it was.
     fn record_settled(
         &mut self,
         jobs: Vec<Held>,
         settlement: Settlement,
-        rows: u64,
+        rows: Result<u64, ClaimError>,
     ) -> Result<(), ClaimError> {
         let expected = jobs.len() as u64;
-        let (event, result) = match rows.cmp(&expected) {
-            Ordering::Equal => ("settled", Ok(())),
-            Ordering::Less => ("left", Err(ClaimError::RowGone)),
-            Ordering::Greater => ("left", Err(ClaimError::unexpected_row_count(rows))),
-        };
+        let result = rows.and_then(|rows| match rows.cmp(&expected) {
+            Ordering::Equal => Ok(()),
+            Ordering::Less => Err(ClaimError::RowGone),
+            Ordering::Greater => Err(ClaimError::unexpected_row_count(rows)),
+        });
+        let event = if result.is_ok() { "settled" } else { "left" };
         if let Err(error) = &result {
-            tracing::warn!(%error, "settle failed");
+            tracing::warn!(error = %trace::Redacted(error), "settle failed");
         }
         for held in jobs {
             self.end_job(held, event, settlement.name());

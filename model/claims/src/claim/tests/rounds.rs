@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::fake::Call;
+use crate::sync::Lock;
 use ClaimStrategy as Strategy;
 
 const STRATEGIES: [Strategy; 3] = [Strategy::RowLock, Strategy::Lease, Strategy::Advisory];
@@ -44,13 +45,14 @@ fn table() -> Table {
     Table::new("job", "id").attempt("attempt")
 }
 
-/// One worker with `batch_ack` and a pool of one connection.
+/// One worker with a pool of one connection.
 struct Fixture {
     host: FakeHost,
     pool: Pool<FakeHost>,
     dialect: Dialect,
     limit: u32,
     token: TokenRule,
+    batch_ack: bool,
 }
 
 impl Fixture {
@@ -60,12 +62,17 @@ impl Fixture {
             Some(error) if call.sql.contains("rowlock_done") => Err(error.clone()),
             _ => Ok(answer(&call.sql, limit)),
         });
+        Fixture::on(host, dialect, limit)
+    }
+
+    fn on(host: FakeHost, dialect: Dialect, limit: u32) -> Fixture {
         Fixture {
             pool: Pool::new(host.clone(), 1),
             host,
             dialect,
             limit,
             token: TokenRule::Fenced,
+            batch_ack: true,
         }
     }
 
@@ -102,7 +109,7 @@ impl Fixture {
     fn run_on(&self, queue: &impl JobQueue, rounds: u32, handler: &impl Handler) -> WorkerStats {
         let options = WorkerOptions {
             limit: self.limit,
-            batch_ack: true,
+            batch_ack: self.batch_ack,
             ..WorkerOptions::default()
         };
         let mut progress = Progress {
@@ -241,4 +248,40 @@ fn closing_an_advisory_queue_releases_the_keys_of_a_running_handler() {
     let fixture = Fixture::new(Dialect::Postgres, 2, None);
     let closer = Closer(fixture.advisory());
     assert_eq!(fixture.run_on(&closer.0, 2, &closer).redelivered, 2);
+}
+
+#[test]
+fn a_recoverable_settlement_error_ends_only_one_job_of_an_advisory_batch() {
+    let permanent = DbError::postgres("42501", "permission denied");
+    for (error, settled, unlocks, open_sessions) in [
+        (lock_timeout(), 2, 3, 1),
+        (connection_lost(), 0, 0, 0),
+        (permanent, 0, 0, 0),
+    ] {
+        let case = error.to_string();
+        let failure = Lock::new(Some(error));
+        let host = FakeHost::new(NOW, move |call: &Call| {
+            if call.sql.starts_with("DELETE") {
+                failure
+                    .with(Option::take)
+                    .map_or(Ok(affected("DELETE", 1)), Err)
+            } else {
+                Ok(answer(&call.sql, 3))
+            }
+        });
+        let fixture = Fixture {
+            batch_ack: false,
+            ..Fixture::on(host, Dialect::Postgres, 3)
+        };
+        let stats = fixture.run(Strategy::Advisory, 1, &Settlement::Ack);
+        assert_eq!(
+            (stats.settled, stats.redelivered),
+            (settled, 3 - settled),
+            "{case}"
+        );
+        let log = fixture.host.take_log();
+        let sent = log.iter().filter(|call| call.contains("key_0"));
+        assert_eq!(sent.count(), unlocks, "{case}");
+        assert_eq!(fixture.host.open_sessions(), open_sessions, "{case}");
+    }
 }
