@@ -221,7 +221,9 @@ impl<'a, H: Host> Worker<'a, H> {
         // A row has become due between the two statements, so its attempt was not counted. It is
         // not known which row that is, so leave all of them to a later claim.
         if counted.is_some_and(|counted| counted < jobs.len() as u64) {
-            jobs.clear();
+            for job in jobs.drain(..) {
+                tracing::warn!(job = %job.id(), "left to a later claim, which may cost an attempt");
+            }
         }
         let host = self.shared.pool.host();
         for job in jobs {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::worker::with_traces;
 use super::*;
 use crate::fake::Call;
 use crate::sync::Lock;
@@ -283,5 +284,22 @@ fn a_recoverable_settlement_error_ends_only_one_job_of_an_advisory_batch() {
         let sent = log.iter().filter(|call| call.contains("key_0"));
         assert_eq!(sent.count(), unlocks, "{case}");
         assert_eq!(fixture.host.open_sessions(), open_sessions, "{case}");
+    }
+}
+
+#[test]
+fn an_advisory_claim_that_missed_an_attempt_warns_about_each_job_that_it_leaves() {
+    let host = FakeHost::new(NOW, |call: &Call| {
+        let rows = if call.sql.starts_with("UPDATE") { 1 } else { 2 };
+        Ok(answer(&call.sql, rows))
+    });
+    let fixture = Fixture::on(host, Dialect::MySql, 2);
+    let (stats, log) = with_traces(|| fixture.run(Strategy::Advisory, 1, &Settlement::Ack));
+    assert_eq!(stats.claimed, 0);
+    for id in [1, 2] {
+        assert!(
+            log.contains(&format!("may cost an attempt job={id}")),
+            "{log}"
+        );
     }
 }

@@ -91,8 +91,8 @@ impl io::Write for Log {
     }
 }
 
-#[test]
-fn traces_name_the_job_and_contain_no_row_values() {
+/// Calls `run`, and returns its result and its `tracing` output.
+pub(super) fn with_traces<T>(run: impl FnOnce() -> T) -> (T, String) {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_max_level(Level::TRACE);
@@ -104,9 +104,15 @@ fn traces_name_the_job_and_contain_no_row_values() {
     // call site for this test too.
     let _second = Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let subscriber = subscriber.with_writer(move || writer.clone()).finish();
-    let (result, _) = tracing::subscriber::with_default(subscriber, || work(conflict_then_job()));
-    result.unwrap();
+    let result = tracing::subscriber::with_default(subscriber, run);
     let log = String::from_utf8(log.0.with(std::mem::take)).unwrap();
+    (result, log)
+}
+
+#[test]
+fn traces_name_the_job_and_contain_no_row_values() {
+    let ((result, _), log) = with_traces(|| work(conflict_then_job()));
+    result.unwrap();
     let claim = "claim{strategy=\"lease\" table=\"job\" limit=1}";
     assert_eq!(
         Vec::from_iter(log.lines().map(str::trim)),
