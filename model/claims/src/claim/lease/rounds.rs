@@ -1,6 +1,7 @@
 //! The rounds of a lease worker. One commit acknowledges the finished jobs of a round and leases the
-//! jobs of the next. A job that this commit does not acknowledge, for whatever reason, is
-//! acknowledged separately right afterward.
+//! jobs of the next. A job that this commit does not acknowledge is acknowledged separately right
+//! afterward. The exception is a commit with an unknown outcome under `TokenRule::Expiry`: a second
+//! acknowledgment could match another worker's claim, so none is sent.
 
 use rowlock_model::{Dialect, Host, Isolation, Session, Value};
 
@@ -172,6 +173,8 @@ impl<H: Host> Lease<H> {
             let ambiguous = ClaimError::from_db_error(Phase::Settle, error.clone());
             record_all(ack_together(&mut finished, Some(ambiguous)).await, stats)?;
         } else {
+            // This waits if the commit has skipped a locked row. The new leases are already running,
+            // and only the heartbeat renews them meanwhile, as it does during a slow handler.
             acknowledge(finished, stats).await?;
         }
         match claimed? {

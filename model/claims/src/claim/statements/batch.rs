@@ -75,7 +75,8 @@ impl SqlBuilder<'_> {
     /// Writes the CTE [`DONE`], which acknowledges the finished jobs on PostgreSQL, and a comma.
     ///
     /// A leased row that another session has locked is skipped, and is acknowledged separately
-    /// afterward. Waiting for it would use up the new leases, whose expiry is already computed.
+    /// afterward. Waiting for it here would use up the new leases, whose expiry is already computed,
+    /// and which the heartbeat can renew only after this statement has committed.
     pub(super) fn done_cte(&self, w: &mut SqlWriter) {
         let id = &self.table.id;
         w.raw(DONE).raw(" AS (");
