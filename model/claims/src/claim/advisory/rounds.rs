@@ -337,10 +337,11 @@ impl<'a, H: Host> Worker<'a, H> {
             Ordering::Greater => Err(ClaimError::unexpected_row_count(rows)),
         });
         let event = if result.is_ok() { "settled" } else { "left" };
-        if let Err(error) = &result {
-            tracing::warn!(error = %trace::Redacted(error), "settle failed");
-        }
         for held in jobs {
+            if let Err(error) = &result {
+                let job = held.job.id();
+                tracing::warn!(%job, error = %trace::Redacted(error), "settle failed");
+            }
             self.end_job(held, event, settlement.name());
         }
         self.progress.stats.record(expected, 0, result)
