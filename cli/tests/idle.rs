@@ -6,9 +6,16 @@ const CLAIM: &str = "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n";
 
 /// Checks two workers without delays, and returns the exit code with the output on one line.
 fn check(property: &str, worker: &str) -> (i32, String) {
-    let options = [property, "--faults=none"];
+    let options = [property, "--faults=none", "--budget=4000"];
     let (code, text) = run(directory().path(), &options, &shell_command(worker));
     (code, Vec::from_iter(text.split_whitespace()).join(" "))
+}
+
+/// Asserts that a true property does not get `holds`, because the search never saw `statement`.
+fn assert_stops_before(worker: &str, statement: &str) {
+    let (_, text) = check("--never=SELECT n FROM counter WHERE n < 0", worker);
+    assert!(text.contains(&format!("before it had sent: {statement}")), "{text}");
+    assert!(!text.contains(" holds "), "{text}");
 }
 
 #[test]
@@ -36,11 +43,8 @@ fn a_worker_that_stops_before_its_first_poll_does_not_pass() {
     let worker =
         format!("stop-when-idle; {register}; sleep 5; {register}; {CLAIM}; report claimed");
     let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
-    assert_reports(
-        &checked,
-        3,
-        &["vacuous", &format!("before it had sent: {CLAIM}")],
-    );
+    assert_reports(&checked, 1, &["found in episode"]);
+    assert_stops_before(&worker, CLAIM);
 }
 
 #[test]
@@ -48,11 +52,8 @@ fn a_heartbeat_before_the_first_poll_does_not_let_a_worker_pass() {
     let beat = "UPDATE counter SET due = now()";
     let worker = format!("stop-when-idle; {beat}; after 12 {CLAIM}; sleep 5; again");
     let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
-    assert_reports(
-        &checked,
-        3,
-        &["vacuous", &format!("before it had sent: {CLAIM}")],
-    );
+    assert_reports(&checked, 1, &["found in episode"]);
+    assert_stops_before(&worker, CLAIM);
 }
 
 #[test]
@@ -61,11 +62,8 @@ fn a_worker_that_abandons_a_batch_of_jobs_does_not_pass() {
     let job = format!("sleep 1; {finish}");
     let worker = format!("stop-when-idle; {CLAIM}; poll 5; {job}; {job}; again");
     let checked = check("--never=SELECT n FROM counter WHERE n > 1", &worker);
-    assert_reports(
-        &checked,
-        3,
-        &["vacuous", &format!("before it had sent: {finish}")],
-    );
+    assert_reports(&checked, 1, &["found in episode"]);
+    assert_stops_before(&worker, finish);
 }
 
 #[test]
@@ -101,13 +99,14 @@ fn a_pause_is_explored_if_a_worker_then_does_more_than_poll() {
 fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit() {
     let work = ["UPDATE counter SET n = n + 1"; 15].join("; ");
     let worker = shell_command(&format!("{CLAIM}; sleep 1; stop-when-idle; {work}"));
-    let never = "--never=SELECT n FROM counter WHERE n > 15";
-    let with = |repeats: &str| {
-        let options = [never, "--count=1", "--faults=none", repeats];
+    let with = |repeats: &str, most: u32| {
+        let never = format!("--never=SELECT n FROM counter WHERE n > {most}");
+        let options = [&never, "--count=1", "--faults=none", repeats];
         run(directory().path(), &options, &worker)
     };
-    assert_reports(&with("--program-repeats=10"), 0, &["`--program-repeats`"]);
-    assert_reports(&with("--program-repeats=20"), 1, &["violated"]);
+    assert_reports(&with("--program-repeats=10", 16), 0, &["`--program-repeats`"]);
+    assert_reports(&with("--program-repeats=10", 15), 1, &["found in episode"]);
+    assert_reports(&with("--program-repeats=20", 15), 1, &["add --confirm"]);
 }
 
 #[test]
@@ -124,7 +123,7 @@ fn workers_that_can_keep_each_other_busy_are_run_in_episodes() {
     let options = ["--at-most-once=handled", "--program-repeats=3"];
     let (code, text) = run(directory().path(), &options, &shell_command(&worker));
     let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
-    assert_reports(&checked, 1, &["happened twice", "kept sending requests"]);
+    assert_reports(&checked, 1, &["happened twice", "found in episode"]);
 }
 
 #[test]

@@ -53,6 +53,7 @@ async fn program() {
     let mut last = String::new();
     let mut has_row = false;
     let mut spawned = None;
+    let mut stops_when_idle = false;
     let mut remaining = statements.split("; ");
     let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let start = Instant::now();
@@ -146,6 +147,7 @@ async fn program() {
             "reconnect" => (client, notified) = connect().await,
             "prepare" => drop(client.prepare(rest).await.unwrap()),
             "idle" => await_idle_signal(),
+            "stop-when-idle" if std::mem::replace(&mut stops_when_idle, true) => {}
             "stop-when-idle" => drop(std::thread::spawn(|| {
                 await_idle_signal();
                 process::exit(0);

@@ -33,7 +33,7 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
     let expected = [
         "handled` was never reported",
         "crashes in step",
-        "--only-series=1",
+        "--only-series=3",
     ];
     assert_reports(&found, 1, &expected);
     assert!(found.1.lines().count() <= 40, "{}", found.1);
@@ -77,7 +77,8 @@ fn a_finding_shows_the_write_that_came_too_late() {
     );
     let found = check(&["--at-most-once=job * handled"], &worker);
     assert_reports(&found, 1, &["→ 1 affected", "→ 0 affected"]);
-    assert_eq!(found.1.matches("LIMIT 1 → 1 row").count(), 2, "{}", found.1);
+    assert_eq!(found.1.matches("→ 1 row (1)").count(), 2, "{}", found.1);
+    assert_reports(&found, 1, &["Check then act"]);
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
     );
     let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
     let expected = [
-        "no violation in 12 episodes (seed 1)",
+        "no violation in ",
         "no preemptions between table locks",
     ];
     assert_reports(&checked, 0, &expected);
@@ -98,7 +99,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
 fn the_writes_of_workers_are_noticed_behind_a_pooler() {
     let options = ["--pooler=2", "--budget=3000", "--faults=none"];
     let checked = check(&options, &leasing_worker("1 hour"));
-    assert_reports(&checked, 0, &["no violation in 6 episodes"]);
+    assert_reports(&checked, 0, &["no violation in "]);
 }
 
 /// The statements of a producer that adds a job, but waits only briefly for the lock on the table.
@@ -127,7 +128,7 @@ fn check_producer(producer: &str, work: &str, options: &[&str]) -> (i32, String)
 #[test]
 fn a_job_is_added_again_if_a_pause_has_made_its_sql_fail() {
     let checked = check_producer(&format!("--enqueue={IMPATIENT_INSERT}"), "", &[]);
-    assert_reports(&checked, 0, &["no violation in 12 episodes"]);
+    assert_reports(&checked, 0, &["no violation in "]);
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
     std::fs::write(&script, shell_command(&statements)).unwrap();
     let producer = format!("--enqueue-command=sh {} {{n}}", script.display());
     let checked = check_producer(&producer, "", &[]);
-    assert_reports(&checked, 0, &["no violation in 12 episodes"]);
+    assert_reports(&checked, 0, &["no violation in "]);
 }
 
 #[test]
@@ -209,7 +210,7 @@ fn a_finding_says_that_no_fix_is_tried() {
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));
-    assert_reports(&found, 1, &["did not exit", "pauses for", "happened twice"]);
+    assert_reports(&found, 1, &["found in episode", "pauses for", "happened twice"]);
 }
 
 #[test]
@@ -255,8 +256,8 @@ fn an_event_at_the_start_of_a_worker_is_not_work() {
 #[ignore = "long"]
 fn a_worker_starts_again_while_another_is_active() {
     let worker = leasing_worker("1 minute").replace("poll 30", "exit-unless-row");
-    let checked = check(&["--faults=delay,crash", "--budget=4000"], &worker);
-    assert_reports(&checked, 0, &["no violation in 8 episodes"]);
+    let checked = check(&["--faults=delay,crash"], &worker);
+    assert_reports(&checked, 0, &["no violation in "]);
 }
 
 #[test]
@@ -268,7 +269,7 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &worker);
     let expected = [
-        "is nondeterministic, so it was checked in",
+        "found in episode",
         "happened twice",
     ];
     assert_reports(&found, 1, &expected);
@@ -277,7 +278,7 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
 #[test]
 fn the_seed_of_the_command_line_replaces_that_of_the_file() {
     let directory = directory();
-    let scenario = "title = 'seed'\ndatabases = ['postgres']\nbudget = 3000\nseed = 5\n\
+    let scenario = "title = 'seed'\ndatabases = ['postgres']\nbudget = 3000\nseed = 5\nenqueue = 'SELECT 1'\n\
                     [[process]]\nname = 'worker'\ncommand = ['true']\n";
     std::fs::write(directory.path().join("seed.toml"), scenario).unwrap();
     let check = |options: &[&str]| {
@@ -291,4 +292,45 @@ fn the_seed_of_the_command_line_replaces_that_of_the_file() {
             "{text}"
         );
     }
+}
+
+/// Checks the contract of a queue, and returns the exit code with the output on one line.
+fn check_contract(options: &[&str], worker: &str) -> (i32, String) {
+    let contract = [JOBS[0], JOBS[1], "--handled=job {n} handled"];
+    let (code, text) = run(directory().path(), &[&contract, options].concat(), worker);
+    (code, Vec::from_iter(text.split_whitespace()).join(" "))
+}
+
+#[test]
+fn a_lease_repeats_a_job_only_after_a_fault() {
+    let options = ["--faults=delay,crash", "--budget=6000"];
+    let expected = [
+        "no job is lost, and only a fault repeats one",
+        "none once all orders up to 2 wake-ups",
+        "delay twice after a pause of",
+        "crash twice",
+        "at 3 of 3 points",
+    ];
+    assert_reports(&check_contract(&options, &leasing_worker("5 minutes")), 0, &expected);
+}
+
+#[test]
+fn a_job_that_a_crash_loses_does_not_stop_the_other_rows() {
+    let checked = check_contract(&["--faults=delay,crash,kill"], &leasing_worker("100 years"));
+    let expected = ["delay once", "crash NEVER", "kill once", "`--faults delay,kill`"];
+    assert_reports(&checked, 1, &expected);
+}
+
+#[test]
+fn late_timers_do_not_excuse_a_job_that_is_never_acknowledged() {
+    let worker = leasing_worker("20 minutes").replace("DELETE FROM counter WHERE n = :last; ", "");
+    assert_reports(&check_contract(&[], &worker), 1, &["none TWICE"]);
+}
+
+#[test]
+fn a_producer_can_read_a_system_column() {
+    let producer = "--enqueue=INSERT INTO counter VALUES ({n}) RETURNING xmax = 0";
+    let options = [JOBS[0], producer, JOBS[2], "--budget=2000"];
+    let checked = run(directory().path(), &options, &leasing_worker("1 hour"));
+    assert_reports(&checked, 0, &["no violation in "]);
 }

@@ -162,7 +162,7 @@ pub enum Orders {
     Partial,
     /// The search has covered all orders of statements until a worker had woken up this many times.
     UpToWakeups(u32),
-    /// The search has covered all orders, some ending with an unfinished jobped. In some of them a job was still
+    /// The search has covered all orders until the workers stopped. In some of them a job was still
     /// unfinished, and the search does not show whether restarted workers would finish it.
     UntilStopped,
     /// The search has covered all orders within its bounds.
@@ -202,6 +202,15 @@ impl FaultRow {
     /// Returns whether any run had the row's kind of fault.
     pub fn is_checked(&self) -> bool {
         self.orders != Orders::Unsearched || self.episodes > 0 || self.violated.is_some()
+    }
+
+    /// Returns whether the row rests only on a search that has left out later polls. Such a search
+    /// does not see a job repeated once its lease has expired.
+    pub fn may_miss_repetition(&self) -> bool {
+        self.fault.is_some()
+            && self.is_checked()
+            && self.episodes == 0
+            && self.orders != Orders::All
     }
 
     /// Records a tolerated repetition. The shortest pause and the first example are kept.

@@ -64,6 +64,6 @@ def work_under_lease():
 def test_a_server_confirms_a_pause_between_a_silent_timeout_and_a_fatal_one(rowlock):
     rowlock.setup("CREATE TABLE lease (until timestamptz, is_lost bool, is_slow bool)")
     rowlock.setup("INSERT INTO lease DEFAULT VALUES")
-    rowlock.process(work_under_lease).allow_no_contention().delays(1).confirm()
+    rowlock.process(work_under_lease).allow_no_contention().faults("delay=1").confirm()
     rowlock.never("lost", "SELECT 1 FROM lease WHERE is_lost AND is_slow")
     assert rowlock.assert_violated("lost").confirmation == "confirmed"

@@ -131,13 +131,6 @@ impl<'a> Episodes<'a> {
         let allowance = Allowance::part(meter.left_with_overdraft());
         let attempt = runner.series(series, on_progress);
         drop(allowance);
-        if std::env::var_os("TRACE").is_some() {
-            eprintln!(
-                "TRACE {series:?} {before}..{} {}",
-                meter.used(),
-                attempt.summary()
-            );
-        } // TRACE
         let counts = attempt.found().and_then(|found| found.counts.live.as_ref());
         let missing = counts
             .map(|counts| counts.missing_steps)

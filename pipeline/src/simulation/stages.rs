@@ -125,14 +125,6 @@ impl<'a> Check<'a> {
     fn run(mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
         let mut search = self.search_anew(on_progress);
         while let Some(next) = self.next(&search) {
-            if std::env::var_os("TRACE").is_some() {
-                eprintln!(
-                    "TRACE {next:?} at {} after {} {:?}",
-                    self.meter.used(),
-                    search.summary(),
-                    search.found().map(|f| &f.notes)
-                );
-            } // TRACE
             self.taken.push(next.clone());
             self.take(&next, &mut search, on_progress);
         }
@@ -279,6 +271,8 @@ impl<'a> Check<'a> {
             (true, _) => left,
             // Other seeds and the sweep need some steps even if the search never finishes.
             (false, true) => left - (left / 4).min(Budget::DEFAULT_STEPS),
+            // The sweep decides whether a job is lost, so it needs most of the steps.
+            (false, false) if self.case.live.has_first_job => left / 4,
             (false, false) => return (left / 4, left / 2),
         };
         (all, all)
@@ -291,6 +285,7 @@ impl<'a> Check<'a> {
         let _all = Allowance::part(all);
         let pending = self.by_fault.pending.clone();
         let mut cut_short = None;
+        let mut has_unfinished_job = false;
         for (at, bounds) in pending.iter().enumerate() {
             let is_single = |bounds: &&Bounds| bounds.faults().len() == 1;
             let singles = pending[at..].iter().filter(is_single).count() as u64;
@@ -299,6 +294,8 @@ impl<'a> Check<'a> {
                 0 => faultless,
                 1 => work::left() / singles,
                 _ if cut_short.is_some() => break,
+                // Only episodes can decide an unfinished job, so they precede combinations of faults.
+                _ if has_unfinished_job => 0,
                 _ => work::left(),
             });
             let is_last = at + 1 == pending.len();
@@ -308,7 +305,8 @@ impl<'a> Check<'a> {
             };
             self.by_fault.record(bounds, found);
             match orders(found) {
-                Orders::All | Orders::UntilStopped if !is_last => {}
+                Orders::All if !is_last => {}
+ Orders::UntilStopped if !is_last => has_unfinished_job = true,
                 Orders::Partial if kinds == 1 && has_left_out(found, LeftoverKind::Budget) => {
                     cut_short = Some(attempt);
                 }

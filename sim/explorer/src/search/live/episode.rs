@@ -676,9 +676,9 @@ impl<'a> Episode<'a> {
             (Injection::Kill, _) => {
                 let sessions = self.sessions_in_use(process, connection);
                 let drawn = sessions[self.sampler.below(sessions.len())];
-                let own = connection.map(|at| SessionId(at as u8));
-                let own = own.filter(|own| !fault.is_after && sessions.contains(own));
-                let session = own.unwrap_or(drawn);
+                let sending = connection.map(|at| SessionId(at as u8));
+                let aimed = sending.filter(|session| !fault.is_after && sessions.contains(session));
+                let session = aimed.unwrap_or(drawn);
                 self.apply(Choice::Kill(session))
             }
             _ => {
@@ -876,6 +876,16 @@ impl<'a> Episode<'a> {
         self.may_end_delay(process, Wakener::Event, if count > 1 { 3 } else { 1 });
     }
 
+    /// Returns whether a worker that has exited for lack of work need not start before the next job,
+    /// because another instance of its program will look for work. Starts are expensive, so only
+    /// disorderly episodes let several instances look at once.
+    fn has_other_visitor(&self, process: usize) -> bool {
+        let actors = &self.global.config.actors;
+        let mut starting = self.deployment.starts.keys();
+        !self.plan.is_disorderly
+            && starting.any(|other| actors[*other].trie == actors[process].trie)
+    }
+
     /// Updates the bookkeeping for a worker after its step `choice`. It records the first error
     /// caused by invalid SQL, counts a timer that had no effect, and schedules a restart if the
     /// worker has crashed or exited.
@@ -917,7 +927,9 @@ impl<'a> Episode<'a> {
                 self.deployment.exited.insert(process);
                 due = due.max(self.next_visit());
             }
-            self.deployment.starts.insert(process, due);
+            if has_failed || !self.has_other_visitor(process) {
+                self.deployment.starts.insert(process, due);
+            }
             self.deployment.evidence.restarted.insert(process);
             self.waiting.note_restart();
         }

@@ -312,7 +312,8 @@ impl<'a> SeriesRun<'a> {
                 }
             }
         };
-        if verdict.is_clean_sample() {
+        // A later series adds nothing to what the sweep has shown about deadlines.
+        if verdict.is_clean_sample() && series.is_sweep {
             notes.extend(tally.idle_micros.map(later_deadlines));
         }
         self.run.global.undo_to(self.initial.0);
@@ -407,7 +408,8 @@ impl<'a> SeriesRun<'a> {
         let has_producer = self.deployment.producer.is_some();
         let longest = max_delay(&self.run.bounds);
         let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
-        let (start, earlier) = (work::spent(), self.begun);
+        let start = work::spent();
+        let earlier = self.begun;
         let mut result = Ok(());
         while let Some(fault) = sweep.upcoming()
             && result.is_ok()
@@ -579,7 +581,7 @@ impl<'a> SeriesRun<'a> {
             Ok(Outcome::OutOfBudget(None)) => Err(Halt::OutOfBudget),
             Ok(Outcome::OutOfBudget(Some(property))) => stopped(format!(
                 "the budget has run out while `{property}` was not yet satisfied, so a job may \
-                 have been lost"
+                 have been lost; raise the budget to find out"
             )),
             Ok(Outcome::Blocked) => stopped(
                 "the SQL or command that adds a job does not finish; check whether it waits for \
