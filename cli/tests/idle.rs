@@ -14,7 +14,10 @@ fn check(property: &str, worker: &str) -> (i32, String) {
 /// Asserts that a true property does not get `holds`, because the search never saw `statement`.
 fn assert_stops_before(worker: &str, statement: &str) {
     let (_, text) = check("--never=SELECT n FROM counter WHERE n < 0", worker);
-    assert!(text.contains(&format!("before it had sent: {statement}")), "{text}");
+    assert!(
+        text.contains(&format!("before it had sent: {statement}")),
+        "{text}"
+    );
     assert!(!text.contains(" holds "), "{text}");
 }
 
@@ -104,7 +107,11 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
         let options = [&never, "--count=1", "--faults=none", repeats];
         run(directory().path(), &options, &worker)
     };
-    assert_reports(&with("--program-repeats=10", 16), 0, &["`--program-repeats`"]);
+    assert_reports(
+        &with("--program-repeats=10", 16),
+        0,
+        &["`--program-repeats`"],
+    );
     assert_reports(&with("--program-repeats=10", 15), 1, &["found in episode"]);
     assert_reports(&with("--program-repeats=20", 15), 1, &["add --confirm"]);
 }

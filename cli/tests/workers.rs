@@ -88,10 +88,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
         &leasing_worker("8 hours"),
     );
     let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
-    let expected = [
-        "no violation in ",
-        "no preemptions between table locks",
-    ];
+    let expected = ["no violation in ", "no preemptions between table locks"];
     assert_reports(&checked, 0, &expected);
 }
 
@@ -210,7 +207,11 @@ fn a_finding_says_that_no_fix_is_tried() {
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));
-    assert_reports(&found, 1, &["found in episode", "pauses for", "happened twice"]);
+    assert_reports(
+        &found,
+        1,
+        &["found in episode", "pauses for", "happened twice"],
+    );
 }
 
 #[test]
@@ -268,10 +269,7 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     let worker = leasing_worker("1 minute").replacen("UPDATE", varying, 1);
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &worker);
-    let expected = [
-        "found in episode",
-        "happened twice",
-    ];
+    let expected = ["found in episode", "happened twice"];
     assert_reports(&found, 1, &expected);
 }
 
@@ -311,13 +309,22 @@ fn a_lease_repeats_a_job_only_after_a_fault() {
         "crash twice",
         "at 3 of 3 points",
     ];
-    assert_reports(&check_contract(&options, &leasing_worker("5 minutes")), 0, &expected);
+    assert_reports(
+        &check_contract(&options, &leasing_worker("5 minutes")),
+        0,
+        &expected,
+    );
 }
 
 #[test]
 fn a_job_that_a_crash_loses_does_not_stop_the_other_rows() {
     let checked = check_contract(&["--faults=delay,crash,kill"], &leasing_worker("100 years"));
-    let expected = ["delay once", "crash NEVER", "kill once", "`--faults delay,kill`"];
+    let expected = [
+        "delay once",
+        "crash NEVER",
+        "kill once",
+        "`--faults delay,kill`",
+    ];
     assert_reports(&checked, 1, &expected);
 }
 

@@ -45,6 +45,7 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
     let rows = || table.rows.iter();
     let checked = kinds(table, FaultRow::is_checked);
     let mut headline = "no violation".to_owned();
+    let mut limits = Vec::new();
     if table.has_contract {
         headline += ": ";
         if checked.is_empty() {
@@ -52,18 +53,20 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         } else if checked != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
-        // A search that leaves out later polls does not see a job repeated once its lease has expired.
-        let may_miss_repetition = |row: &FaultRow| {
-            row.fault.is_some()
-                && row.is_checked()
-                && row.episodes == 0
-                && row.orders != Orders::All
-        };
-        headline += if rows().any(|row| row.repetition.is_some() || may_miss_repetition(row)) {
+        headline += if rows().any(|row| row.repetition.is_some() || row.may_miss_repetition()) {
             "no job is lost, and only a fault repeats one"
         } else {
             "each job is handled once"
         };
+        for row in rows().filter(|row| row.fault.is_none() && row.episodes == 0) {
+            if let Orders::UpToWakeups(count) = row.orders {
+                let wakeups = counted(u64::from(count), "wake-up", "wake-ups");
+                limits.push(format!("up to {wakeups}"));
+            }
+        }
+        if rows().any(|row| row.may_miss_repetition() && row.orders == Orders::Partial) {
+            limits.push("faults in only some orders".to_owned());
+        }
     } else if let episodes @ 1.. = rows().map(|row| row.episodes).sum::<u64>() {
         headline += &format!(" in {}", counted(episodes, "episode", "episodes"));
     } else {
@@ -72,7 +75,10 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
     let hit: u64 = rows().map(|row| row.points_hit).sum();
     let points: u64 = rows().map(|row| row.points).sum();
     if hit < points {
-        headline += &format!(" (faults at only {hit} of {points} points)");
+        limits.push(format!("faults at only {hit} of {points} points"));
+    }
+    if !limits.is_empty() {
+        headline += &format!(" ({})", limits.join("; "));
     }
     Verdict::Incomplete(IncompleteReason::NoViolation(headline))
 }
@@ -91,13 +97,14 @@ pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict,
     })
 }
 
-/// Returns a note that names the faults of `bounds` under which nothing was violated, if only rows
+/// Returns a note that names the faults of `bounds` that were checked and have passed, if only rows
 /// with a fault have failed. Some queues lose a job after a crash by design.
 pub(crate) fn advice_on_violations(table: &FaultTable, bounds: &Bounds) -> Option<Note> {
     let failed = kinds(table, |row| row.violated.is_some());
     (table.rows.first()?.violated.is_none() && !failed.is_empty()).then(|| {
         let lead = format!("if this is acceptable after {}, ", any_of(&failed));
-        advice_to_omit(lead, &failed, bounds)
+        let omitted = kinds(table, |row| row.violated.is_some() || !row.is_checked());
+        advice_to_omit(lead, &omitted, bounds)
     })
 }
 
@@ -147,6 +154,23 @@ mod tests {
             headline(&partial),
             "no violation: no job is lost, and only a fault repeats one (faults at only 1 of 3 points)"
         );
+    }
+
+    #[test]
+    fn the_headline_states_the_limits_of_a_search_without_episodes() {
+        let mut table = empty(&all_faults(), true);
+        table.row(None).orders = Orders::UpToWakeups(2);
+        table.row(Some(Crash)).orders = Orders::Partial;
+        let headline = pass(&table).to_string();
+        assert!(headline.ends_with("(up to 2 wake-ups; faults in only some orders)"));
+    }
+
+    #[test]
+    fn a_fault_that_was_not_checked_is_not_advised() {
+        let mut table = table(&[Delay]);
+        table.row(Some(Crash)).violated = Some(Property::Failed);
+        let note = advice_on_violations(&table, &all_faults()).unwrap();
+        assert!(note.to_string().contains("\"delay\""), "{note}");
     }
 
     #[test]

@@ -32,6 +32,7 @@ fn result(row: &FaultRow, has_contract: bool) -> String {
             Some(ms) => format!("twice after a pause of {}", rough_duration_text(ms)),
             None => "twice".to_owned(),
         },
+        (None, None) if has_contract && row.may_miss_repetition() => "at least once".to_owned(),
         (None, None) if has_contract => "once".to_owned(),
         (None, None) => "no violation".to_owned(),
     }
@@ -101,7 +102,8 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
         followed.map(|row| width(&row[at])).max().unwrap_or(0)
     };
     let line = |[fault, result, checked]: &[String; 3]| {
-        let (first, second) = (padding(fault, column(0)), padding(result, column(1)));
+        let first = padding(fault, column(0));
+        let second = padding(result, column(1));
         format!("{fault}{first}  {result}{second}  {checked}")
             .trim_end()
             .to_owned()
@@ -231,6 +233,13 @@ mod tests {
             "drop                                not checked",
         ];
         assert_eq!(lines(&queue()), expected);
+    }
+
+    #[test]
+    fn a_search_that_cannot_see_a_repetition_does_not_rule_it_out() {
+        let mut row = queue().rows.remove(3);
+        row.orders = Orders::UpToWakeups(2);
+        assert_eq!(result(&row, true), "at least once");
     }
 
     #[test]

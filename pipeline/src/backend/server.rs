@@ -25,6 +25,7 @@ use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
 use crate::simulation::coverage::vacuous_hint;
+use crate::simulation::listener::Stage;
 use crate::simulation::meter::{self, Meter};
 use crate::simulation::next::{FIRST_WAKEUPS, LAST_WAKEUPS};
 use crate::{
@@ -36,8 +37,6 @@ use crate::{
 /// `SEARCHES` times as many.
 const RUNS: (u64, u64) = (200, 4);
 const SEARCHES: u64 = 2;
-
-const OUT_OF_BUDGET: &str = "the budget has run out";
 
 /// A case that has been prepared for a search on a real server.
 pub(crate) struct ServerCase {
@@ -129,7 +128,7 @@ fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> Cont
         if deadline.is_some_and(|at| Instant::now() > at) {
             ControlFlow::Break(Reason::OutOfTime.as_str().to_owned())
         } else if work::is_exhausted() {
-            ControlFlow::Break(OUT_OF_BUDGET.to_owned())
+            ControlFlow::Break("the budget has run out".to_owned())
         } else {
             stop()
         }
@@ -234,8 +233,9 @@ impl<'a> Server<'a> {
         // If the setup fails, the search reports that.
         let is_bounded = allows_bounded_wakeups(case)
             && (case.live.has_first_job
-                || self.on_proxy(interrupt, |proxy, options| proxy.keeps_polling(&options))
-                    == Ok(true));
+                || (!case.live.searches_first
+                    && self.on_proxy(interrupt, |proxy, options| proxy.keeps_polling(&options))
+                        == Ok(true)));
         self.wakeups = is_bounded.then_some(FIRST_WAKEUPS);
         loop {
             let result = self.explore_with_delays(interrupt, on_run)?;
@@ -448,13 +448,21 @@ impl Backend for Server<'_> {
                 executions: counts.executions,
                 ..Progress::default()
             };
+            rowlock_program::gauge::publish();
             observer.update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(options.time_limit, options.deadline);
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
         let meter = self.budget().map(Meter::start);
         let allowance = meter.as_ref().map(|meter| Allowance::part(meter.left()));
+        if let Some(meter) = &meter {
+            observer.stage(Some(Stage::on_server(&self.name(), meter)));
+        }
         let result = self.explore(&stop, &on_run);
+        if meter.is_some() {
+            observer.stage(None);
+        }
+        let is_exhausted = work::is_exhausted();
         drop(allowance);
         // If the database server has stopped, the setup and the programs fail too. Report the
         // server's failure instead of theirs.
@@ -467,7 +475,7 @@ impl Backend for Server<'_> {
                 self.qualify(&mut found, result.inner_race.clone());
                 if let Some(meter) = &meter {
                     found.counts.steps = meter.used();
-                    let is_cut_short = result.limit.as_deref() == Some(OUT_OF_BUDGET);
+                    let is_cut_short = is_exhausted && result.limit.is_some();
                     self.claim(&result, is_cut_short.then_some(meter.budget))
                         .conclude(&mut found, &result.coverage);
                 }

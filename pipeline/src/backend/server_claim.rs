@@ -11,7 +11,7 @@ use rowlock_scenarios::scenario::When;
 
 use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
-use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
+use crate::{Exploration, Note, Setting, Verdict, fault_table};
 
 /// Returns why a kind of fault cannot be injected into programs on a real database, if it cannot.
 fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
@@ -35,6 +35,36 @@ pub(crate) fn with_injectable_faults(case: &Case) -> Case {
         bounds: case.bounds.retaining(is_kept),
         ..case.clone()
     }
+}
+
+/// A run that has left a job unfinished after at least one fault.
+struct UnfinishedJob<'a> {
+    /// The kind of fault to leave out in order to avoid the run. Of several kinds, it is the last.
+    blamed: FaultKind,
+    /// Names the faults of the run, as in `a delay together with a crash`.
+    cause: String,
+    /// Says which property was not satisfied.
+    text: &'a str,
+}
+
+/// Returns the unfinished jobs, except those after a kind of fault that a simpler run already blames.
+fn unfinished_jobs(coverage: &FaultCoverage) -> Vec<UnfinishedJob<'_>> {
+    let mut runs = Vec::from_iter(&coverage.unfinished);
+    runs.sort_by_key(|(kinds, _)| kinds.len());
+    let mut jobs: Vec<UnfinishedJob<'_>> = Vec::new();
+    for (kinds, text) in runs {
+        if let Some(&blamed) = kinds.last()
+            && !jobs.iter().any(|job| kinds.contains(&job.blamed))
+        {
+            let nouns = Vec::from_iter(kinds.iter().map(|kind| format!("a {}", kind.noun())));
+            jobs.push(UnfinishedJob {
+                blamed,
+                cause: nouns.join(" together with "),
+                text,
+            });
+        }
+    }
+    jobs
 }
 
 /// The circumstances of a search of programs.
@@ -77,12 +107,12 @@ impl Claim<'_> {
         let bounds = &self.case.bounds;
         let mut table = fault_table::empty(bounds, self.case.has_contract());
         table.add(coverage.table.clone());
-        for (kinds, text) in &coverage.unfinished {
-            if let [kind] = kinds[..] {
-                table.row(Some(kind)).orders = Orders::Unsearched;
-                let noun = kind.noun();
-                found.notes.push(Note::coverage(format!("a {noun} may lose a job, so that fault counts as not checked; in one run, {text}")));
-            }
+        for job in unfinished_jobs(coverage) {
+            table.row(Some(job.blamed)).orders = Orders::Unsearched;
+            found.notes.push(Note::coverage(format!(
+                "{} may lose a job, so `{}` counts as not checked; in one run, {}",
+                job.cause, job.blamed, job.text
+            )));
         }
         let is_partial_pass = self.exhausted.is_some()
             && !self.lacks_feature
@@ -121,15 +151,13 @@ impl Claim<'_> {
         let case = self.case;
         let is_complete = self.exhausted.is_none() && coverage.unfinished.is_empty();
         self.restrict_scope(found, &table, is_complete);
-        let is_beyond_backend = |kind| {
-            obstacle(kind, case.database).is_some() || coverage.unfinished.contains_key(&vec![kind])
-        };
+        let is_injectable = |kind| obstacle(kind, case.database).is_none();
         let mut unchecked = table
             .rows
             .iter()
             .filter(|row| !row.is_checked())
             .filter_map(|row| row.fault);
-        let is_short = unchecked.any(|kind| self.requires(kind) || !is_beyond_backend(kind));
+        let is_short = unchecked.any(|kind| self.requires(kind) || is_injectable(kind));
         // Without a contract, the scope of `holds` says that the default delay was not injected.
         let is_proved = |row: &FaultRow| {
             row.orders == Orders::All
@@ -138,21 +166,16 @@ impl Claim<'_> {
         if let Some((verdict, advice)) =
             fault_table::shortfall(&table, &case.bounds).filter(|_| is_short)
         {
-            found.verdict = if coverage.unfinished.is_empty() {
-                verdict
-            } else {
-                Verdict::stopped("nothing was violated, but some kinds of faults were not checked")
+            found.verdict = match unfinished_jobs(coverage).first() {
+                Some(job) => {
+                    Verdict::stopped(format!("a job was left unfinished after {}", job.cause))
+                }
+                None => verdict,
             };
             found.notes.extend(self.obstacles());
             found.notes.push(advice);
         } else if !is_complete || !table.rows.iter().all(is_proved) {
             found.verdict = fault_table::pass(&table);
-            if let Verdict::Incomplete(IncompleteReason::NoViolation(headline)) = &mut found.verdict
-                && table.has_contract
-                && table.rows.iter().any(|row| row.orders == Orders::Partial)
-            {
-                *headline += " (faults in only some orders)";
-            }
         }
         if table.has_contract || found.verdict != Verdict::Holds {
             found.faults = table;
@@ -191,5 +214,64 @@ impl Claim<'_> {
             self.exhausted.map(|budget| budget.to_string()),
         ];
         scope.omissions.extend(clauses.into_iter().flatten());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use FaultKind::{Crash, Drop};
+    use rowlock_model::scope::Scope;
+    use rowlock_scenarios::{Scenario, Source};
+
+    use super::*;
+
+    /// Concludes a search on a server, in which runs with these kinds of faults left a job unfinished.
+    fn conclude(unfinished: &[&[FaultKind]], names_faults: bool) -> Exploration {
+        let text = "title = 't'\ndatabases = ['postgres']\n\
+                    process = [{ name = 'worker', count = 2, command = ['true'] }]";
+        let source = Source::new("test.toml", text.to_owned());
+        let mut case = Scenario::parse(source).unwrap().cases[0].clone();
+        case.bounds = case.bounds.with_faults("crash,drop,kill").unwrap();
+        case.live.names_faults = names_faults;
+        let mut coverage = FaultCoverage::default();
+        for fault in [None, Some(Crash), Some(Drop)] {
+            coverage.table.row(fault).orders = Orders::UpToWakeups(2);
+        }
+        for kinds in unfinished {
+            coverage.unfinished.insert(kinds.to_vec(), String::new());
+        }
+        let claim = Claim {
+            case: &case,
+            has_left_simulator: false,
+            lacks_feature: false,
+            exhausted: None,
+        };
+        let mut found = Exploration::new(Verdict::Holds, Scope::default());
+        claim.conclude(&mut found, &coverage);
+        found
+    }
+
+    #[test]
+    fn a_fault_that_cannot_be_injected_is_excused_unless_it_was_named() {
+        assert!(conclude(&[], false).verdict.is_clean_sample());
+        assert!(!conclude(&[], true).verdict.is_clean_sample());
+    }
+
+    #[test]
+    fn an_unfinished_job_is_blamed_on_the_fault_that_explains_it_alone() {
+        let found = conclude(&[&[Crash], &[Crash, Drop]], false);
+        let reason = "a job was left unfinished after a crash";
+        assert_eq!(found.verdict, Verdict::stopped(reason));
+        let advice = found.notes.last().unwrap().to_string();
+        assert!(advice.contains("\"drop\""), "{advice}");
+    }
+
+    #[test]
+    fn a_job_left_unfinished_by_two_faults_together_rules_out_a_pass() {
+        let found = conclude(&[&[Crash, Drop]], false);
+        let reason = "a job was left unfinished after a crash together with a dropped connection";
+        assert_eq!(found.verdict, Verdict::stopped(reason));
+        let advice = found.notes.last().unwrap().to_string();
+        assert!(advice.contains("\"crash\""), "{advice}");
     }
 }

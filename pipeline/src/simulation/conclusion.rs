@@ -155,11 +155,23 @@ fn stronger(case: &Case, mut search: Attempt, mut episodes: Attempt) -> Attempt 
     }
     let explanation = why_not_exhaustive(&search);
     // If neither stage has reached the subject of a program that should exit, the search says why.
-    let is_vacuous = episodes.found().is_some_and(|found| matches!(found.verdict, Verdict::Vacuous(_)));
+    let is_vacuous = episodes
+        .found()
+        .is_some_and(|found| matches!(found.verdict, Verdict::Vacuous(_)));
     let should_exit = |found: &Exploration| {
-        [LeftoverKind::IdleStop, LeftoverKind::Endless, LeftoverKind::Nondeterministic].into_iter().any(|kind| has_left_out(found, kind))
+        [
+            LeftoverKind::IdleStop,
+            LeftoverKind::Endless,
+            LeftoverKind::Nondeterministic,
+        ]
+        .into_iter()
+        .any(|kind| has_left_out(found, kind))
     };
-    if is_vacuous && explanation.is_some() && case.live.enqueue.is_none() && search.found().is_some_and(should_exit) {
+    if is_vacuous
+        && explanation.is_some()
+        && case.live.enqueue.is_none()
+        && search.found().is_some_and(should_exit)
+    {
         return search;
     }
     if let Some(found) = episodes.found_mut().filter(|_| have_passed) {

@@ -51,6 +51,11 @@ impl Stage {
         Stage::new(activity, meter)
     }
 
+    /// Describes a search on a real database, which covers the kinds of faults one after another.
+    pub(crate) fn on_server(server: &str, meter: &Meter) -> Stage {
+        Stage::new(format!("searching on {server}"), meter)
+    }
+
     fn new(activity: String, meter: &Meter) -> Stage {
         Stage {
             activity,

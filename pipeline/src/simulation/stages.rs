@@ -306,7 +306,7 @@ impl<'a> Check<'a> {
             self.by_fault.record(bounds, found);
             match orders(found) {
                 Orders::All if !is_last => {}
- Orders::UntilStopped if !is_last => has_unfinished_job = true,
+                Orders::UntilStopped if !is_last => has_unfinished_job = true,
                 Orders::Partial if kinds == 1 && has_left_out(found, LeftoverKind::Budget) => {
                     cut_short = Some(attempt);
                 }

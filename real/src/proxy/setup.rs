@@ -70,6 +70,8 @@ impl Producer {
         };
         if !self.is_asked {
             self.is_asked = true;
+            // A commit during the program's startup, such as a migration, is not the job.
+            self.has_committed = false;
             instance.write_line("1")?;
             run.feed(0, Input::Wait, true)?;
             run.settle()?;

@@ -25,7 +25,7 @@ use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::scope::{BackendKind, BoundKind, Scope};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
-use rowlock_model::{Dialect, Guarantee};
+use rowlock_model::{Dialect, Guarantee, fault};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
@@ -182,6 +182,12 @@ impl Proxy {
                 command.profile.replace(watch.profile.clone());
             }
             let mut result = SearchResult::new(runner, results, verdict)?;
+            if result.limit.is_some() && !runner.told_idle.is_empty() {
+                // The stops were not examined, so the workers may have exited before doing their work.
+                for row in &mut result.coverage.table.rows {
+                    row.orders = row.orders.min(fault::Orders::Partial);
+                }
+            }
             let found = &mut result.exploration;
             if found.counts.orders.is_some() {
                 found.notes.extend(skipped_policies_note(runner.database));

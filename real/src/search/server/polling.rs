@@ -4,6 +4,8 @@
 //! no process can continue. If the job is unfinished at that point, the workers are woken in turns. The
 //! search does not vary the order of those later steps, so their cost is small beside that of a run.
 
+use std::time::Duration;
+
 use rowlock_scenarios::Case;
 
 use super::checks::Checks;
@@ -21,6 +23,19 @@ pub const UNSEARCHED_WAKEUPS: u32 = 100;
 /// The maximum number of scheduling decisions in one run, and in each later round of wake-ups. It stops
 /// a run in which a program sends statements forever.
 pub(super) const MAX_CHOICES: u32 = 1_000;
+
+/// The number of further wake-ups in which the workers can finish a job before the clock starts to jump.
+const ROUNDS_BEFORE_JUMPS: u32 = 10;
+
+/// The number of jumps of the clock. They double from one second, and so add up to 36 hours.
+const CLOCK_JUMPS: u32 = 17;
+
+/// Returns how far the clock jumps before this round of wake-ups, so that a long lease expires. The last
+/// rounds have no jump, because the worker that takes over the job must be able to keep its own lease.
+fn clock_jump(round: u32) -> Option<Duration> {
+    let nth = round.checked_sub(ROUNDS_BEFORE_JUMPS)?;
+    (nth < CLOCK_JUMPS).then(|| Duration::from_secs(1 << nth))
+}
 
 pub(super) fn endless() -> Halt {
     let reason = "a run did not end; a program may be polling forever, and such a worker can be \
@@ -140,12 +155,17 @@ pub(super) fn finish_work(
             } else {
                 "when all workers had stopped".to_owned()
             };
-            let text = format!(
-                "`{}` was not satisfied {when}: {}",
-                missing.property, missing.detail
-            );
+            // The detail is left out because it can quote rows, which may contain secrets.
+            let text = format!("`{}` was not satisfied {when}", missing.property);
             record.completion = Completion::Unfinished(text);
             break;
+        }
+        // A jump can repeat a job, which the contract allows after a fault. It has no effect on a server.
+        if checks.has_fault
+            && options.case.has_contract()
+            && let Some(jump) = clock_jump(rounds)
+        {
+            run.delay(jump);
         }
         rounds += 1;
         record.completion = Completion::Later;
@@ -161,4 +181,17 @@ pub(super) fn finish_work(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_passes_a_day_and_then_leaves_time_to_finish_the_job() {
+        let half = UNSEARCHED_WAKEUPS / 2;
+        let total: Duration = (0..half).filter_map(clock_jump).sum();
+        assert!(total.as_secs() > 24 * 60 * 60);
+        assert_eq!((half..UNSEARCHED_WAKEUPS).find_map(clock_jump), None);
+    }
 }
