@@ -146,8 +146,9 @@ impl Endpoint {
                 ("PGDATABASE", "postgres"),
                 ("PGSSLMODE", "disable"),
                 // Otherwise libpq asks the system's daemon for Kerberos tickets, and the supervisor
-                // denies that connection.
-                ("PGGSSENCMODE", "disable"),
+                // denies that connection. PGGSSENCMODE would prevent that too, but Go's driver lib/pq
+                // refuses to connect if it is set.
+                ("KRB5CCNAME", "MEMORY:"),
             ],
             // The client library reads the first two. The others are a convention of applications.
             WireProtocol::MySql => &[
@@ -241,6 +242,16 @@ mod tests {
         let url = "postgresql://postgres:x@127.0.0.1:1/postgres";
         let variable = ("DATABASE_URL".to_owned(), url.to_owned());
         assert!(endpoint.environment().contains(&variable));
+    }
+
+    #[test]
+    fn a_program_does_not_get_the_variable_that_lib_pq_refuses() {
+        let endpoint = Endpoint {
+            protocol: WireProtocol::Postgres,
+            port: 1,
+        };
+        let variables = endpoint.environment();
+        assert!(variables.iter().all(|(name, _)| name != "PGGSSENCMODE"));
     }
 
     #[test]
