@@ -33,6 +33,7 @@ fn result(row: &FaultRow, has_contract: bool) -> String {
             None => "twice".to_owned(),
         },
         (None, None) if has_contract && row.may_miss_repetition() => "at least once".to_owned(),
+        (None, None) if has_contract && row.points_hit < row.points => "once so far".to_owned(),
         (None, None) if has_contract => "once".to_owned(),
         (None, None) => "no violation".to_owned(),
     }

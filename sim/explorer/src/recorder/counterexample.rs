@@ -154,7 +154,6 @@ impl GlobalState {
             replayed.contrast = self.race_contrast();
         }
         recorder.evidence.is_judged = replayed.finding.is_some();
-        recorder.evidence.has_lasting_workers = self.config.has_lasting_workers;
         let failed = self.judged_failure();
         recorder.evidence.failed = failed.map(|at| self.config.actors[at].name.to_string());
         let input = replayed

@@ -52,7 +52,6 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         ObservedInput::Other => PropertyInput::Other,
     };
     let evidence = Evidence {
-        has_lasting_workers: false,
         is_judged: violation.finding.is_some(),
         failed: observed.failed.clone(),
         window_start: observed.window_start.clone(),

@@ -156,8 +156,10 @@ impl Rerun<'_> {
                 enabled.first().copied().or_else(|| self.pass_time())
             };
             let Some(choice) = next else {
-                let is_finished =
-                    !is_held && self.checks.check_terminal(self.global)? == TerminalKind::Finished;
+                // The runs of workers that keep polling end at the bound on their wake-ups.
+                let is_finished = !is_held
+                    && (self.checks.check_terminal(self.global)? == TerminalKind::Finished
+                        || self.global.config.has_lasting_workers);
                 return Ok(is_finished.then_some(()));
             };
             let committed = self.global.db.committed_version();

@@ -85,8 +85,6 @@ pub(crate) struct Evidence {
     /// to a property that the user has stated. That comparison covers all tables, so a stale read
     /// of a table that differs is not necessarily the cause.
     pub(crate) is_judged: bool,
-    /// Whether the processes are [workers](crate::Explorer::of_lasting_workers) whose job is in the setup.
-    pub(crate) has_lasting_workers: bool,
     /// The label of a process that has ended with an unhandled error.
     pub(crate) failed: Option<String>,
     /// The step at which the race begins, if it is known: pausing the process just after that step

@@ -131,7 +131,7 @@ pub(super) fn explain<'a>(
         return Derivation::default();
     }
     let adds_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
-    let has_jobs = effects.evidence.has_lasting_workers || log.events.iter().any(adds_job);
+    let has_jobs = log.events.iter().any(adds_job);
     if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
         return double_claim(effects, log).unwrap_or_default();
     }
