@@ -70,7 +70,7 @@ fn a_worker_that_stops_as_idle_before_its_call_does_not_pass() {
                   sleep 1; call POST /charges; UPDATE counter SET n = :last; again";
     let options = ["--never=SELECT n FROM counter WHERE n > 1", "--faults=none"];
     let checked = check(&stub(), &options, worker);
-    assert_reports(&checked, 3, &["vacuous", "/charges"]);
+    assert_reports(&checked, 1, &["found in episode", "/charges"]);
 }
 
 #[test]

@@ -67,8 +67,6 @@ const RUN: &[Entry] = &[
         "update_baseline",
         "Accept all findings, so that only new ones fail",
     ),
-    ("faults", "Faults to inject, such as delay,crash, or none"),
-    ("budget", "Amount of work for the check, in steps"),
 ];
 
 const CHECK: &[Entry] = &[

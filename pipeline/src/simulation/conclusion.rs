@@ -104,7 +104,7 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
         if found.scope.live.is_some() {
             found.scope.omissions.extend(seeds.map(|count| {
                 format!(
-                    "orders searched with {} per process",
+                    "{} per process in the search",
                     counted(count, "seed", "seeds")
                 )
             }));

@@ -381,7 +381,10 @@ pub(super) fn combine(
             }
         }
     }
-    found.faults = table;
+    found.faults = FaultTable {
+        has_contract: case.has_contract(),
+        ..table
+    };
     if found.verdict.violation().is_none() {
         if let Some(scope) = &mut found.scope.live {
             scope.series = options.series;

@@ -557,8 +557,11 @@ struct True(bool);
 struct Bound(u32);
 
 #[derive(JsonSchema)]
-#[schemars(extend("type" = ["integer", "string"], "minimum" = 1, "pattern" = "^unlimited$"))]
-struct Budget(u64);
+#[schemars(untagged)]
+enum Budget {
+    Steps(#[schemars(range(min = 1, max = i64::MAX))] u64),
+    Unlimited(#[schemars(extend("enum" = ["unlimited"]))] String),
+}
 
 #[derive(JsonSchema)]
 #[schemars(extend("maximum" = u32::MAX - 1))]

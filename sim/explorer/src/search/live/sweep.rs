@@ -45,8 +45,14 @@ impl Sweep {
         // Each way to inject the fault, and whether it follows the step at its place.
         let ways: &[(Injection, bool)] = match kind {
             FaultKind::Delay if longest == 0 => &[],
-            FaultKind::Delay if has_producer => &[(Injection::Pause, true)],
-            FaultKind::Delay => &[(Injection::Pause, true), (Injection::Pause, false)],
+            FaultKind::Delay if has_producer => {
+                &[(Injection::Pause, true), (Injection::SlowReply, true)]
+            }
+            FaultKind::Delay => &[
+                (Injection::Pause, true),
+                (Injection::Pause, false),
+                (Injection::SlowReply, true),
+            ],
             FaultKind::Crash => &[(Injection::Crash, true)],
             FaultKind::Drop => &[
                 (Injection::Drop(Loss::ReplyLost), false),
@@ -55,9 +61,19 @@ impl Sweep {
             FaultKind::Kill => &[(Injection::Kill, false)],
         };
         let mut sweep = Sweep::default();
-        for &place in places.iter().filter(|place| place.is_work()) {
+        let handler = places
+            .iter()
+            .position(|place| place.kind == PlaceKind::Event);
+        for (at, &place) in places.iter().enumerate() {
             for &(injection, is_after) in ways {
-                if place.kind == PlaceKind::Event && injection.needs_statement() {
+                let is_point = match place.kind {
+                    PlaceKind::Write => true,
+                    PlaceKind::Event => !injection.needs_statement(),
+                    // A query that fetches or locks the job can time out, and still start the handler.
+                    PlaceKind::Read => injection == Injection::SlowReply && Some(at) < handler,
+                    PlaceKind::Other => false,
+                };
+                if !is_point {
                     continue;
                 }
                 let has_late_rival = injection == Injection::Pause && !has_producer;
@@ -116,10 +132,11 @@ impl Sweep {
 mod tests {
     use super::*;
 
-    /// Returns the sweep of a worker that polls, claims a job, handles it and deletes it.
+    /// Returns the sweep of a worker that polls, claims a job, handles it, deletes it and
+    /// reads its statistics.
     fn sweep(kind: FaultKind) -> Sweep {
         use PlaceKind::{Event, Read, Write};
-        let places = (1..).zip([Read, Write, Event, Write]);
+        let places = (1..).zip([Read, Write, Event, Write, Read]);
         let places = places.map(|(site, kind)| Place {
             program: 0,
             site,
@@ -148,6 +165,16 @@ mod tests {
         assert_eq!(
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
+        );
+    }
+
+    #[test]
+    fn each_write_and_each_query_before_the_handler_gets_a_slow_reply() {
+        let faults = sweep(FaultKind::Delay).remaining.into_iter();
+        let slow = faults.filter(|fault| fault.injection == Injection::SlowReply);
+        assert_eq!(
+            Vec::from_iter(slow.map(|fault| fault.place.site)),
+            [1, 2, 4]
         );
     }
 
