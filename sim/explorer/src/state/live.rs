@@ -7,6 +7,7 @@
 //! advance by any amount.
 
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
 use super::global::{ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState};
@@ -25,6 +26,12 @@ fn is_activity(pending: &Pending) -> bool {
 }
 
 impl GlobalState {
+    /// Returns whether the contract of a job queue is checked.
+    pub(crate) fn has_contract(&self) -> bool {
+        let mut monitors = self.monitors.iter();
+        monitors.any(|monitor| monitor.name() == ONLY_A_FAULT_REPEATS)
+    }
+
     /// Returns the choice that performs the first pending `ClientAction` of a running process for
     /// which `is_wanted` returns true, such as adding a job.
     pub(crate) fn local_step(

@@ -386,12 +386,37 @@ impl<'a> SeriesRun<'a> {
                 }
             }
         }
+        if series.fault.is_none() && self.run.global.has_contract() {
+            self.race_for_jobs(series.steps / 2, sampler, progress)?;
+        }
         if has_producer {
             let last = Plan {
                 awaits_repetition: series.is_sweep,
                 ..faultless(sampler, 1, FINAL_SETTLING)
             };
             self.play(last, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Spends `steps` on short episodes without a fault, in each of which the workers wake up together
+    /// and compete for one job. The contract excuses a double claim in an episode with a fault, so
+    /// the other series rarely report one.
+    fn race_for_jobs(
+        &mut self,
+        steps: u64,
+        sampler: &mut Sampler,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(), Halt> {
+        let end = work::spent().saturating_add(steps);
+        for _ in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
+            let plan = Plan {
+                is_disorderly: true,
+                gathering: 2 * SECOND,
+                settling: 0,
+                ..Plan::orderly(sampler, 1, None)
+            };
+            self.play(plan, progress)?;
         }
         Ok(())
     }

@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Property;
-use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::Choice;
 
@@ -425,8 +424,7 @@ impl Episode<'_> {
     /// without progress. The result exceeds the maximum delay if the episode has to reach a distant
     /// time: to see whether an unfinished job is lost, or whether a finished one is repeated.
     fn lateness_max(&self, quiet_steps: usize, is_long_quiet: bool) -> i64 {
-        let mut monitors = self.global.monitors.iter();
-        let has_contract = monitors.any(|monitor| monitor.name() == ONLY_A_FAULT_REPEATS);
+        let has_contract = self.global.has_contract();
         let is_unmet = self.waiting.unmet.is_some();
         let is_excused = self.global.config.excused_jobs >= self.deployment.jobs;
         let is_handling = has_contract && is_unmet && self.waiting.is_handling && !is_excused;
