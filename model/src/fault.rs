@@ -1,5 +1,5 @@
-//! The kinds of faults that a check injects into programs, and the table of what the check has
-//! established under each kind.
+//! The kinds of faults that a check injects into programs, and the table with the result for each
+//! kind.
 
 use std::fmt;
 
@@ -178,7 +178,7 @@ pub struct Repetition {
     pub example: Option<Box<Violation>>,
 }
 
-/// What a check has established under one kind of fault, or without any.
+/// The result of a check under one kind of fault, or without any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultRow {
     /// The kind of fault, or `None` for the runs without a fault.
@@ -221,7 +221,7 @@ impl FaultRow {
     }
 }
 
-/// What a check of programs has established, by kind of fault.
+/// The results of a check of programs, by kind of fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultTable {
     /// The rows. The one without a fault is first, and the others are in the order of their kinds.
@@ -246,7 +246,7 @@ impl FaultTable {
         &mut self.rows[at]
     }
 
-    /// Adds what another stage of the same check has established. Of two counts of points, the
+    /// Adds the results of another stage of the same check. Of two counts of points, the
     /// larger is kept, because both stages may have seen the same points.
     pub fn add(&mut self, other: FaultTable) {
         for other in other.rows {

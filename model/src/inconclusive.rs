@@ -26,7 +26,7 @@ pub enum IncompleteReason {
     /// did its work, as described.
     Program(String),
     /// A check of programs has found no violation, but has covered only some of the runs. The check
-    /// passes, and its [table](crate::fault::FaultTable) says what was covered. The string is the
+    /// passes, and its [table](crate::fault::FaultTable) lists the faults tried. The string is the
     /// headline of the result, such as `no violation in 40 episodes`.
     NoViolation(String),
     /// The built-in check `can finish` was neither proved nor refuted, because in some runs,

@@ -17,7 +17,7 @@
 //! * [`leftover`] describes the runs that a search has left out, and weakens its result accordingly.
 //! * [`finding`] tells the violations of one case apart.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
-//! * [`fault`] lists the kinds of faults, and what a check has established under each.
+//! * [`fault`] lists the kinds of faults, and the result of a check under each.
 //! * [`work`] counts the steps of a check of programs against its budget.
 //! * [`live`] has the terms and the counts of the random runs of programs.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.

@@ -445,7 +445,7 @@ pub struct Exploration {
     pub plans: PlanCoverage,
     /// Everything that the verdict depends on besides the program, including the bounds.
     pub scope: Scope,
-    /// What a check of programs has established under each kind of fault. It has no rows if the
+    /// The result of a check of programs under each kind of fault. It has no rows if the
     /// verdict and the scope say everything.
     #[serde(default)]
     pub faults: FaultTable,

@@ -1,4 +1,4 @@
-//! The table of what a check of programs has established under each kind of fault.
+//! The table with the result of a check of programs under each kind of fault.
 
 use rowlock_model::fault::{
     FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,

@@ -195,7 +195,8 @@ impl<'a> Episodes<'a> {
             .map(|series| series.used)
             .max()
             .unwrap_or(0);
-        // Within each round of the kinds, a series shares what is left with those that follow it.
+        // A round has one series for each kind of fault. The remaining steps are divided equally
+        // among the series of the round that have not run yet.
         for sharers in (1..=kinds.max(1)).rev().cycle() {
             // The overdraft must cover the end of the series, or a job could be left unfinished.
             let spare = meter.left_with_overdraft().saturating_sub(costliest);

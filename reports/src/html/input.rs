@@ -87,7 +87,7 @@ pub struct Case {
     /// What the search covered, such as its server, its processes and its bounds on faults. The
     /// verdict applies only within this scope.
     pub scope: Option<String>,
-    /// What a check of programs has established under each kind of fault. It may have no rows.
+    /// The result of a check of programs under each kind of fault. It may have no rows.
     pub faults: FaultTable,
     /// Remarks on the verdict, one sentence each.
     pub notes: Vec<String>,

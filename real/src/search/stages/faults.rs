@@ -1,4 +1,4 @@
-//! Divides a search by kind of fault, and records what it has established under each kind.
+//! Divides a search by kind of fault, and records its result under each kind.
 //!
 //! The *parts* of a divided search are the orders without a fault, those with each kind alone, and those
 //! with all kinds. They share one model of the processes, so no order is run twice.
@@ -12,7 +12,7 @@ use rowlock_model::work;
 use crate::search::options::SearchOptions;
 use crate::search::run::{Completion, Move, RunRecord};
 
-/// What a search has established, by kind of fault.
+/// The results of a search, by kind of fault.
 #[derive(Clone, Debug, Default)]
 pub struct FaultCoverage {
     /// The rows for the kinds of faults that some run has had, and for the runs without one.

@@ -20,7 +20,7 @@ pub(super) struct Human<'a> {
     shows_cases: bool,
     path_width: usize,
     ends_with_empty_line: bool,
-    /// What has been printed of the case that is being checked.
+    /// The part of the current case's report that is already printed.
     printed: Option<Draft>,
 }
 

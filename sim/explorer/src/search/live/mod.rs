@@ -368,7 +368,7 @@ impl<'a> SeriesRun<'a> {
         };
         if has_producer {
             self.play(Plan::orderly(sampler, 1, None), progress)?;
-            // What the workers do only at their start cannot be the place of a later fault.
+            // A later fault cannot hit a statement or event that occurs only at startup.
             self.tally.places.clear();
             self.play(faultless(sampler, 2, SETTLING), progress)?;
         } else {
