@@ -80,16 +80,14 @@ impl Library for Graphile {
         async move {
             let pool = open_pool(&url, load.batch).await?;
             let shutdown = handler.shutdown.clone();
-            let mut options = options(&pool)
+            let options = options(&pool)
                 .concurrency(1)
                 .poll_interval(load.poll_interval)
+                // Without a local queue, the poll interval would limit the throughput.
+                .local_queue(LocalQueueConfig::default().with_size(load.batch as usize))
                 .complete_job_batch_delay(COMPLETION_DELAY)
                 .shutdown_signal(async move { shutdown.requested().await })
                 .add_extension(handler);
-            if load.batch > 1 {
-                let queue = LocalQueueConfig::default().with_size(load.batch as usize);
-                options = options.local_queue(queue);
-            }
             let worker = options.init().await.map_err(|error| error.to_string())?;
             worker.run().await.map_err(|error| error.to_string())?;
             drop(worker);

@@ -230,6 +230,8 @@ impl Bench<'_> {
             ratio(&ours_unbatched, &theirs).to_string()
         };
         let rate = median(&ours).min(median(&theirs)) / 2.0;
+        // The poll interval dominates the latency, so both libraries get the same one.
+        let load = peer.fastest_settings(load);
         Ok(format!(
             "| {} | {} | {} | {:.0} | {:.0} | {} | {unbatched_ratio} | {} | {} |",
             load.strategy.name(),

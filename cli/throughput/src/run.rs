@@ -153,18 +153,28 @@ impl<'a, L: Library> Run<'a, L> {
     }
 
     /// Replaces the handled jobs with new ones for `duration`, and returns the jobs per second.
+    /// Prints a warning if the workers have had to wait for the producer.
     async fn keep_filled(&mut self, duration: Duration) -> Result<f64, String> {
         let rows = i64::from(self.load.rows);
         let before = self.handler.call_count();
         let started = Instant::now();
+        let mut has_run_empty = false;
         loop {
+            let available = self.inserted;
             let wanted = self.handler.call_count() + rows;
             // Insert many rows at once, so that the producer's commits hardly slow the workers.
             if wanted - self.inserted >= ROWS_PER_INSERT.min(rows / 4) {
                 self.insert_up_to(wanted).await?;
             }
+            has_run_empty |= self.handler.call_count() >= available;
             self.pause().await?;
             if started.elapsed() >= duration {
+                if has_run_empty {
+                    eprintln!(
+                        "warning: the workers emptied the queue, so the producer has limited one \
+                         measurement; pass a --queue-size larger than {rows}"
+                    );
+                }
                 let jobs = self.handler.call_count() - before;
                 return Ok(jobs as f64 / started.elapsed().as_secs_f64());
             }
