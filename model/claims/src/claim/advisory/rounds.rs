@@ -4,7 +4,8 @@
 //! On PostgreSQL, a round has three statements. The first chooses rows and locks their keys. The
 //! second acknowledges the jobs of the previous round, and claims the chosen rows that are still
 //! claimable. The third unlocks the keys of the acknowledged jobs, which must not happen before the
-//! acknowledgment has committed. MySQL and MariaDB acknowledge and unlock first, and then claim.
+//! acknowledgment has committed. MySQL and MariaDB acknowledge first, and can unlock those keys in the
+//! statement that locks the next ones.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -165,7 +166,6 @@ impl<'a, H: Host> Worker<'a, H> {
         }
         if shared.dialect != Dialect::Postgres {
             self.acknowledge().await?;
-            self.unlock().await?;
         }
         let choose = self.builder()?.resuming(after.is_some()).choose_batch()?;
         let params = Params {
@@ -175,8 +175,14 @@ impl<'a, H: Host> Worker<'a, H> {
         };
         let mut candidates = read_candidates(&self.exec("choose", &choose, &params).await?)?;
         let last = candidates.last().map(|(id, _)| id.clone());
-        if shared.dialect != Dialect::Postgres && !candidates.is_empty() {
-            self.lock(&mut candidates).await?;
+        if shared.dialect != Dialect::Postgres {
+            // Each pair of counts has its own SQL text, and all pairs would overflow the driver's
+            // cache of prepared statements.
+            if self.spent_keys.len() != candidates.len() {
+                self.unlock().await?;
+            }
+            // No key is both unlocked and locked, because `choose` has skipped the locked keys.
+            self.exchange_keys(&mut candidates).await?;
         }
         if candidates.is_empty() {
             self.acknowledge().await?;
@@ -185,19 +191,6 @@ impl<'a, H: Host> Worker<'a, H> {
         }
         self.unlock().await?;
         Ok(last)
-    }
-
-    /// Tries to lock the keys of `candidates`, and removes those whose key another session holds.
-    async fn lock(&mut self, candidates: &mut Vec<Candidate>) -> Result<(), ClaimError> {
-        let lock = self.builder()?.lock_batch(candidates.len());
-        let params = Params {
-            batch_keys: candidates.iter().map(|(_, key)| Arc::clone(key)).collect(),
-            ..Params::default()
-        };
-        let result = self.exec("lock", &lock, &params).await?;
-        let mut locked = result.rows.iter().flat_map(|row| row.iter());
-        candidates.retain(|_| locked.next().is_some_and(is_true_value));
-        Ok(())
     }
 
     /// Claims those of the `locked` rows that are still claimable. The same statement acknowledges
@@ -356,24 +349,36 @@ impl<'a, H: Host> Worker<'a, H> {
         self.spent_keys.push(held.key);
     }
 
-    /// Unlocks the spent keys. If the server did not hold one of them, it may not hold the worker's
-    /// other keys either, so that counts as a lost connection.
+    /// Unlocks the spent keys.
     async fn unlock(&mut self) -> Result<(), ClaimError> {
-        let keys = self.spent_keys.len();
-        if keys == 0 {
+        self.exchange_keys(&mut Vec::new()).await
+    }
+
+    /// Unlocks the spent keys, tries to lock those of `candidates`, and removes the candidates whose
+    /// key another session holds. If the server did not hold a spent key, it may not hold the
+    /// worker's other keys either, so that counts as a lost connection.
+    async fn exchange_keys(&mut self, candidates: &mut Vec<Candidate>) -> Result<(), ClaimError> {
+        let mut batch_keys = std::mem::take(&mut self.spent_keys);
+        let spent = batch_keys.len();
+        batch_keys.extend(candidates.iter().map(|(_, key)| Arc::clone(key)));
+        if batch_keys.is_empty() {
             return Ok(());
         }
-        let unlock = self.builder()?.unlock_batch(keys);
+        let statement = self.builder()?.exchange_keys(spent, batch_keys.len());
         let params = Params {
-            batch_keys: std::mem::take(&mut self.spent_keys),
+            batch_keys,
             ..Params::default()
         };
-        let result = self.exec("unlock", &unlock, &params).await?;
-        if result
-            .rows
-            .first()
-            .is_some_and(|row| row.iter().all(is_true_value))
-        {
+        let step = if candidates.is_empty() {
+            "unlock"
+        } else {
+            "lock"
+        };
+        let result = self.exec(step, &statement, &params).await?;
+        let mut columns = result.rows.iter().flat_map(|row| row.iter());
+        let mut has_succeeded = || columns.next().is_some_and(is_true_value);
+        if (0..spent).all(|_| has_succeeded()) {
+            candidates.retain(|_| has_succeeded());
             return Ok(());
         }
         self.session = None;

@@ -11,6 +11,23 @@ use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{DeclarationError, KeyPart};
 
+/// The SQL before and after the key in a call of a function on an advisory lock.
+#[derive(Clone, Copy)]
+struct LockFunction {
+    postgres: (&'static str, &'static str),
+    mysql: (&'static str, &'static str),
+}
+
+const TRY_LOCK: LockFunction = LockFunction {
+    postgres: ("pg_try_advisory_lock(hashtextextended(", ", 0))"),
+    mysql: ("GET_LOCK(", ", 0)"),
+};
+
+const UNLOCK: LockFunction = LockFunction {
+    postgres: ("pg_advisory_unlock(hashtextextended(", ", 0))"),
+    mysql: ("RELEASE_LOCK(", ")"),
+};
+
 impl SqlBuilder<'_> {
     /// Parses the table's template for advisory lock keys, such as `tenant-{id}`, into literal text
     /// and columns. On MySQL and MariaDB, a backslash in the text is an error.
@@ -139,26 +156,13 @@ impl SqlBuilder<'_> {
         Ok(w.finish())
     }
 
-    /// Builds the statement that tries to lock `keys` keys on MySQL or MariaDB. It returns one
-    /// column for each key.
-    pub(in crate::claim) fn lock_batch(&self, keys: usize) -> Statement {
-        self.select_for_each_key("GET_LOCK(", keys, ", 0)")
-    }
-
-    /// Builds the statement that unlocks `keys` keys. It returns one column for each key.
-    pub(in crate::claim) fn unlock_batch(&self, keys: usize) -> Statement {
-        match self.dialect {
-            Dialect::Postgres => {
-                self.select_for_each_key("pg_advisory_unlock(hashtextextended(", keys, ", 0))")
-            }
-            _ => self.select_for_each_key("RELEASE_LOCK(", keys, ")"),
-        }
-    }
-
-    fn select_for_each_key(&self, before: &str, keys: usize, after: &str) -> Statement {
+    /// Builds the statement that unlocks the first `spent` of `keys` keys, and tries to lock the
+    /// others. It returns one column for each key.
+    pub(in crate::claim) fn exchange_keys(&self, spent: usize, keys: usize) -> Statement {
         let mut w = self.writer();
         w.raw("SELECT ").list(", ", 0..keys, |w, index| {
-            w.raw(before).arg(Arg::BatchKey(index)).raw(after);
+            let function = if index < spent { UNLOCK } else { TRY_LOCK };
+            self.call(w, function, Arg::BatchKey(index));
             w.raw(&format!(" AS key_{index}"));
         });
         w.finish()
@@ -225,38 +229,31 @@ impl SqlBuilder<'_> {
 
     /// Builds the statement that tries to lock a key without blocking.
     pub(super) fn lock_key(&self) -> Option<Statement> {
-        self.lock_function_call("pg_try_advisory_lock", "GET_LOCK", ", 0", "locked")
+        self.select_call(TRY_LOCK, "locked")
     }
 
     /// Builds the statement that unlocks a key.
     pub(super) fn unlock_key(&self) -> Option<Statement> {
-        self.lock_function_call("pg_advisory_unlock", "RELEASE_LOCK", "", "unlocked")
+        self.select_call(UNLOCK, "unlocked")
     }
 
-    /// Builds a call to a lock function on a key. `extra_args` is appended to the MySQL function's
-    /// arguments.
-    fn lock_function_call(
-        &self,
-        postgres: &str,
-        mysql: &str,
-        extra_args: &str,
-        alias: &str,
-    ) -> Option<Statement> {
-        let mut w = self.writer();
-        w.raw("SELECT ");
-        match self.dialect {
-            Dialect::Postgres => w
-                .raw(postgres)
-                .raw("(hashtextextended(")
-                .arg(Arg::Key)
-                .raw(", 0))"),
-            Dialect::MySql | Dialect::MariaDb => {
-                w.raw(mysql).raw("(").arg(Arg::Key).raw(extra_args).raw(")")
-            }
-            Dialect::Sqlite => return None,
+    /// Builds the statement that calls `function` on one key. SQLite has no lock functions.
+    fn select_call(&self, function: LockFunction, alias: &str) -> Option<Statement> {
+        (self.dialect != Dialect::Sqlite).then(|| {
+            let mut w = self.writer();
+            self.call(w.raw("SELECT "), function, Arg::Key);
+            w.raw(" AS ").raw(alias);
+            w.finish()
+        })
+    }
+
+    /// Writes a call of `function` on `key`.
+    fn call(&self, w: &mut SqlWriter, function: LockFunction, key: Arg) {
+        let (before, after) = match self.dialect {
+            Dialect::Postgres => function.postgres,
+            _ => function.mysql,
         };
-        w.raw(" AS ").raw(alias);
-        Some(w.finish())
+        w.raw(before).arg(key).raw(after);
     }
 
     /// Writes a `WHERE` clause that matches the row whose key is locked, if it is still claimable.

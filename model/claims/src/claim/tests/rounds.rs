@@ -25,7 +25,8 @@ fn answer(sql: &str, limit: u32) -> QueryResult {
     } else if sql.contains("row_key") {
         table(&["row_id", "row_key"], jobs(&["key".into()]))
     } else if sql.contains("key_0") {
-        table(&[], vec![vec![Value::Bool(true); limit as usize]])
+        let keys = sql.matches(" AS key_").count();
+        table(&[], vec![vec![Value::Bool(true); keys]])
     } else if sql.contains("SELECT") {
         table(&["id", "attempt"], jobs(&[1.into()]))
     } else if sql.starts_with("COMMIT") {
@@ -145,7 +146,7 @@ fn a_further_round_costs_these_requests_and_commits() {
         (Postgres, Strategy::Lease, [1, 1], 1),
         (MySql, Strategy::Lease, [5, 5], 1),
         (Postgres, Strategy::Advisory, [3, 3], 1),
-        (MySql, Strategy::Advisory, [6, 6], 2),
+        (MySql, Strategy::Advisory, [5, 5], 2),
     ] {
         for (limit, requests) in [1, 10].into_iter().zip(requests) {
             let [two, three] = [2, 3].map(|rounds| {
@@ -284,6 +285,27 @@ fn a_recoverable_settlement_error_ends_only_one_job_of_an_advisory_batch() {
         let sent = log.iter().filter(|call| call.contains("key_0"));
         assert_eq!(sent.count(), unlocks, "{case}");
         assert_eq!(fixture.host.open_sessions(), open_sessions, "{case}");
+    }
+}
+
+#[test]
+fn a_job_is_claimed_only_if_the_unlock_and_the_lock_of_one_statement_succeed() {
+    for (results, claimed, open_sessions) in [
+        ([true, true], 2, 1),
+        ([true, false], 1, 1),
+        ([false, true], 1, 0),
+    ] {
+        let host = FakeHost::new(NOW, move |call: &Call| {
+            Ok(if call.sql.contains("key_1") {
+                rows(&[], &[&results.map(Value::Bool)])
+            } else {
+                answer(&call.sql, 1)
+            })
+        });
+        let fixture = Fixture::on(host, Dialect::MySql, 1);
+        let stats = fixture.run(Strategy::Advisory, 2, &Settlement::Ack);
+        assert_eq!(stats.claimed, claimed, "{results:?}");
+        assert_eq!(fixture.host.open_sessions(), open_sessions, "{results:?}");
     }
 }
 
