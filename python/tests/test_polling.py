@@ -58,6 +58,48 @@ def test_the_contract_of_a_queue(tmp_path, role, options, status, expected):
     assert expected in report
 
 
+LEASE_QUEUE = """
+import os, sqlite3, sys, time
+
+db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+lease, handler = map(float, sys.argv[1:3])
+while True:
+    claim = "UPDATE job SET until = ?1 + ?2 WHERE until < ?1 RETURNING id"
+    for (job,) in db.execute(claim, [time.time(), lease]).fetchall():
+        os.write(3, f"job {job} handled\\n".encode())
+        time.sleep(handler)
+        if "forgetful" not in sys.argv:
+            db.execute("DELETE FROM job WHERE id = ?", [job])
+    time.sleep(1)
+"""
+
+
+def check_queue(directory, source, options, arguments=""):
+    """Checks the contract of the worker in `source`, and returns the exit status and the report."""
+    schema = "CREATE TABLE job (id int PRIMARY KEY, until float DEFAULT 0)"
+    (directory / "schema.sql").write_text(schema)
+    (directory / "jobs.py").write_text(source)
+    command = [find_binary(), "run", "--setup", "schema.sql", *shlex.split(options)]
+    command += ["--enqueue", "INSERT INTO job (id) VALUES ({n})", "--handled", "job {n} handled"]
+    command += ["--", sys.executable, "jobs.py", *arguments.split()]
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    return result.returncode, " ".join((result.stdout + result.stderr).split())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        pytest.param("3600 0 forgetful", "none TWICE", id="no acknowledgment"),
+        pytest.param("5 10", "none TWICE", id="handler outlasts the lease"),
+        pytest.param("1.5 0.1", "none once", id="short lease"),
+    ],
+)
+def test_a_lease_expires_only_when_its_time_has_passed(tmp_path, arguments, expected):
+    status, report = check_queue(tmp_path, LEASE_QUEUE, "--on sqlite --faults none", arguments)
+    assert expected in report
+    assert status == ("TWICE" in expected), report
+
+
 CLAIM_BY_DELETING = """
 import os, psycopg, time
 

@@ -236,14 +236,30 @@ impl<'a> Server<'a> {
                 || (!case.live.searches_first
                     && self.on_proxy(interrupt, |proxy, options| proxy.keeps_polling(&options))
                         == Ok(true)));
+        let mut punctual_time = Duration::ZERO;
+        if is_bounded && self.requested.has_contract() && self.requested.has_programs_on_sqlite() {
+            let result = self.run_punctually(interrupt)?;
+            if result.exploration.verdict.violation().is_some() {
+                return Ok(result);
+            }
+            punctual_time = result.coverage.punctual_time;
+        }
         self.wakeups = is_bounded.then_some(FIRST_WAKEUPS);
         loop {
-            let result = self.explore_with_delays(interrupt, on_run)?;
+            let mut result = self.explore_with_delays(interrupt, on_run)?;
+            result.coverage.punctual_time = punctual_time;
             match further_wakeups(&result.exploration) {
                 Some(count) => self.wakeups = Some(count),
                 None => return Ok(result),
             }
         }
+    }
+
+    /// Makes the [punctual run](search::SearchOptions::wakeups), with at most half of the remaining steps.
+    fn run_punctually(&mut self, interrupt: Interrupt<'_>) -> Result<SearchResult, ProxyError> {
+        let _share = Allowance::part(work::left() / 2);
+        self.wakeups = Some(0);
+        self.on_proxy(interrupt, |proxy, options| proxy.explore(&options))
     }
 
     /// Finds out whether something can expire, such as a lease, and gives the case one delay if so. The

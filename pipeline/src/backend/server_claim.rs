@@ -5,6 +5,7 @@
 
 use rowlock_model::Dialect;
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
+use rowlock_model::live::rough_duration_text;
 use rowlock_model::work::Budget;
 use rowlock_real::search::{FaultCoverage, UNSEARCHED_WAKEUPS};
 use rowlock_scenarios::scenario::When;
@@ -151,6 +152,18 @@ impl Claim<'_> {
         let case = self.case;
         let is_complete = self.exhausted.is_none() && coverage.unfinished.is_empty();
         self.restrict_scope(found, &table, is_complete);
+        if table.has_contract {
+            found
+                .scope
+                .omissions
+                .push(match coverage.punctual_time.as_millis() as u64 {
+                    0 => "no wait for a handled job to be repeated".to_owned(),
+                    ms => format!(
+                        "one run without a fault followed for {}",
+                        rough_duration_text(ms)
+                    ),
+                });
+        }
         let is_injectable = |kind| obstacle(kind, case.database).is_none();
         let mut unchecked = table
             .rows

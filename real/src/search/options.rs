@@ -33,6 +33,9 @@ pub struct SearchOptions<'a> {
     pub orders: Orders,
     /// The number of wake-ups for which the search follows each program, if the programs are workers
     /// that keep polling. Their sleeps then take no real time, which needs the supervisor.
+    ///
+    /// With zero, which needs SQLite, no order is varied. The search makes only the *punctual run*, in
+    /// which the workers act in the order of their virtual times, until long after their job is done.
     pub wakeups: Option<u32>,
     /// Whether such workers are followed further, in one order, as long as a property that is checked at
     /// the end is false. Otherwise the job of such a run counts as unfinished at once.

@@ -14,6 +14,7 @@ use rowlock_scenarios::scenario::{Test, When};
 
 use super::commits::CommitLog;
 use super::outcome::Start;
+use super::punctual::Stalls;
 use crate::halt::Halt;
 use crate::proxy::execution::{Execution, Observation};
 use crate::search::run::Breach;
@@ -36,7 +37,7 @@ pub(crate) struct Checks<'a> {
     /// Whether the search has injected a fault into the run. A search has only one job, so that excuses
     /// any later repetition under the contract of a job queue.
     pub(crate) has_fault: bool,
-    /// Whether such a repetition has been excused.
+    /// Whether a fault or a [stall](Stalls) has excused a repetition.
     pub(crate) has_repetition: bool,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
@@ -128,7 +129,13 @@ impl<'a> Checks<'a> {
                     };
                     let state = &mut self.monitors[at].1;
                     let result = monitor.observe(state, process, &event, rows.as_deref());
-                    if self.has_fault && monitor.excusable_job(&event).is_some() {
+                    // A stall is a delay, but nothing can expire unless a program reads the clock.
+                    let is_delayed = run.activity.has_read_clock
+                        && run
+                            .listeners
+                            .get::<Stalls>()
+                            .is_some_and(|stalls| stalls.has_occurred);
+                    if (self.has_fault || is_delayed) && monitor.excusable_job(&event).is_some() {
                         self.has_repetition |= result != MonitorResult::Ok;
                     } else {
                         self.report_monitor(run, at, result);

@@ -13,6 +13,7 @@ use rowlock_scenarios::scenario::Test;
 use super::accesses::Tracker;
 use super::checks::Checks;
 use super::polling::{self, MAX_CHOICES};
+use super::punctual::{self, Stalls};
 use super::sqlite::FileTracker;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
@@ -68,7 +69,12 @@ impl Execution<'_> {
     pub(crate) fn perform(&mut self, chosen: Move) -> Result<(), Halt> {
         match chosen {
             Move::Release(at) => self.release(at),
-            Move::Proceed(process, at) => self.proceed(process, at),
+            Move::Proceed(process, at) => {
+                self.with_listener(|stalls: &mut Stalls, run| {
+                    stalls.before_step(process, |other| run.due_time(other))
+                });
+                self.proceed(process, at)
+            }
             Move::Disconnect(at) => self.disconnect(at),
             Move::Local(process) => self.run_local_step(process, true),
             Move::Receive(process, at) => {
@@ -168,7 +174,13 @@ pub(super) fn follow(
     let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
     run.start_processes(case)?;
     run.take_step(None);
+    if plan.options.wakeups == Some(0) {
+        return punctual::follow(run, checks);
+    }
     if run.file.is_some() {
+        if case.has_contract() && plan.options.wakeups.is_some() {
+            run.listeners.attach(Stalls::default());
+        }
         run.listeners.attach(FileTracker::new(case));
     }
     let mut current = enabled_moves(case, run);

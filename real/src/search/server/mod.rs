@@ -9,6 +9,7 @@ mod lazy;
 mod outcome;
 pub(super) mod polling;
 pub(super) mod probe;
+mod punctual;
 mod serial;
 mod sqlite;
 mod start;

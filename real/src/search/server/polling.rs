@@ -67,7 +67,7 @@ impl Execution<'_> {
     }
 
     /// Gives a process one more wake-up if it is resting.
-    fn end_rest(&mut self, process: usize) -> Result<(), Halt> {
+    pub(super) fn end_rest(&mut self, process: usize) -> Result<(), Halt> {
         if self.is_resting(process)
             && let Some(driver) = self.members[process].driver_mut()
         {

@@ -4,6 +4,7 @@
 //! with all kinds. They share one model of the processes, so no order is run twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use rowlock_model::fault::{FaultKind, FaultTable, Orders, Repetition};
 use rowlock_model::verdict::Bounds;
@@ -20,6 +21,8 @@ pub struct FaultCoverage {
     /// Maps the kinds of faults in a run that has left a job unfinished to a sentence that says what was
     /// missing. Such a run does not show whether the job is lost.
     pub unfinished: BTreeMap<Vec<FaultKind>, String>,
+    /// The virtual time that the [punctual run](SearchOptions::wakeups) has covered, or zero without one.
+    pub punctual_time: Duration,
 }
 
 pub(super) struct FaultParts {
@@ -30,6 +33,7 @@ pub(super) struct FaultParts {
     /// The kinds of faults whose orders have all been covered. `None` stands for no fault.
     completed: BTreeSet<Option<FaultKind>>,
     seen: FaultCoverage,
+    allows_delays: bool,
     pub(super) has_resting_worker: bool,
     /// Whether the workers have finished their work [in the searched part](Completion::InSearch) of a run.
     pub(super) has_searched_work: bool,
@@ -64,6 +68,7 @@ impl FaultParts {
             reserved: 0,
             completed: BTreeSet::new(),
             seen: FaultCoverage::default(),
+            allows_delays: case.bounds.delays != Some(0),
             has_resting_worker: false,
             has_searched_work: false,
         }
@@ -104,11 +109,16 @@ impl FaultParts {
         let is_explained = kinds
             .iter()
             .any(|kind| table.row(Some(*kind)).repetition.is_some());
+        // A run without an injected fault can have an excused repetition only if it has stalled a worker.
+        let cause = kinds
+            .last()
+            .copied()
+            .or(self.allows_delays.then_some(FaultKind::Delay));
+        if run.has_repetition && !is_explained && cause.is_some() {
+            table.row(cause).add_repetition(Repetition::default());
+        }
         let row = table.row(kinds.last().copied());
         row.orders = Orders::Partial;
-        if run.has_repetition && !is_explained {
-            row.add_repetition(Repetition::default());
-        }
         if let Some(breach) = run
             .breaches
             .last()
@@ -116,6 +126,7 @@ impl FaultParts {
         {
             row.violated = Some(breach.property.clone());
         }
+        self.seen.punctual_time = run.punctual_time;
         self.has_resting_worker |= run.has_resting_worker;
         match &run.completion {
             Completion::InSearch => self.has_searched_work = true,

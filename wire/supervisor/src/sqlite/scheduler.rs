@@ -208,6 +208,13 @@ impl LockScheduler {
         self.common_time + self.clock_lead
     }
 
+    /// Returns the time of day, since the Unix epoch, that a program has when its monotonic clock
+    /// shows `elapsed`. It is never earlier than the [time of the database](Self::time).
+    pub fn time_of(&self, program: usize, elapsed: Duration) -> Duration {
+        let lead = self.programs.get(&program).map(|program| program.lead);
+        self.common_time + self.clock_lead.max(lead.unwrap_or_default() + elapsed)
+    }
+
     /// Answers a program's reading of the time of day.
     pub(crate) fn read_clock(&mut self, caller: Caller) -> Duration {
         self.common_time += Duration::from_micros(1);
