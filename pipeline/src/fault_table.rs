@@ -39,6 +39,14 @@ fn advice_to_omit(lead: String, kinds: &[FaultKind], bounds: &Bounds) -> Note {
     Note::hint(lead).setting_to(Setting::Faults, &rest.fault_list(), "")
 }
 
+/// States the limit of a table, given the first row of which only some orders were searched.
+pub(crate) fn partial_orders(row: &FaultRow) -> String {
+    match row.fault {
+        Some(_) => "faults in only some orders".to_owned(),
+        None => "only some orders".to_owned(),
+    }
+}
+
 /// Returns the verdict `no violation` for a table in which no row is violated. Its headline claims
 /// nothing about the rows that were not checked.
 pub(crate) fn pass(table: &FaultTable) -> Verdict {
@@ -64,9 +72,8 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
                 limits.push(format!("up to {wakeups}"));
             }
         }
-        if rows().any(|row| row.may_miss_repetition() && row.orders == Orders::Partial) {
-            limits.push("faults in only some orders".to_owned());
-        }
+        let partial = rows().find(|row| row.episodes == 0 && row.orders == Orders::Partial);
+        limits.extend(partial.map(partial_orders));
     } else if let episodes @ 1.. = rows().map(|row| row.episodes).sum::<u64>() {
         headline += &format!(" in {}", counted(episodes, "episode", "episodes"));
     } else {
@@ -163,6 +170,8 @@ mod tests {
         table.row(Some(Crash)).orders = Orders::Partial;
         let headline = pass(&table).to_string();
         assert!(headline.ends_with("(up to 2 wake-ups; faults in only some orders)"));
+        table.row(None).orders = Orders::Partial;
+        assert!(pass(&table).to_string().ends_with("(only some orders)"));
     }
 
     #[test]

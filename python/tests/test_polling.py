@@ -41,6 +41,7 @@ while True:
         ("locked", "--faults crash", 0, "crash twice"),
         ("locked", "--faults kill", 3, "--faults none"),
         ("locked", "--faults none --budget 1", 3, "the budget has run out"),
+        ("locked", "--faults crash --budget 5000", 0, "none once some orders"),
         ("racy", "--faults none", 1, "none TWICE"),
         ("dropping", "--faults none", 3, "a job may be lost even without a fault"),
     ],

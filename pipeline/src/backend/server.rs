@@ -295,8 +295,8 @@ impl<'a> Server<'a> {
         if bounds.delays.is_some() || !self.searched.case.has_programs_on_sqlite() {
             return search(self, true);
         }
-        // The experiment is needed only after a pass, but a search with crashes may leave it no steps.
-        let known = (bounds.crashes > 0)
+        // The experiment is needed only after a pass, but a search with crashes or jobs may leave it no steps.
+        let known = (bounds.crashes > 0 || self.searched.case.live.has_first_job)
             .then(|| self.find_expiry(interrupt))
             .transpose()?;
         let mut result = search(self, true)?;
@@ -311,7 +311,10 @@ impl<'a> Server<'a> {
             None => return Ok(result),
         };
         match expiry {
-            Expiry::NotSeen if orders > fault::Orders::Partial => {
+            Expiry::NotSeen
+                if orders > fault::Orders::Partial
+                    || (result.coverage.is_valid_sample && result.limit.is_some()) =>
+            {
                 // A delay cannot affect programs that never read the clock.
                 let row = result.coverage.table.row(Some(FaultKind::Delay));
                 row.orders = if result.has_read_clock {

@@ -117,7 +117,7 @@ impl Claim<'_> {
         }
         let is_partial_pass = self.exhausted.is_some()
             && !self.lacks_feature
-            && table.rows[0].orders > Orders::Partial;
+            && (table.rows[0].orders > Orders::Partial || coverage.is_valid_sample);
         if is_partial_pass || found.verdict_without_violations() == Verdict::Holds {
             let findings = found.take_violations();
             self.weaken_pass(found, table, coverage);
@@ -147,7 +147,7 @@ impl Claim<'_> {
         }
     }
 
-    /// Sets the verdict of a search that has passed at least all orders without a fault.
+    /// Sets the verdict of a search that has passed all orders without a fault, or a valid sample of them.
     fn weaken_pass(&self, found: &mut Exploration, table: FaultTable, coverage: &FaultCoverage) {
         let case = self.case;
         let is_complete = self.exhausted.is_none() && coverage.unfinished.is_empty();
@@ -211,10 +211,12 @@ impl Claim<'_> {
             .properties
             .iter()
             .any(|property| property.when == When::AtEnd);
-        let is_bounded = matches!(table.rows[0].orders, Orders::UpToWakeups(_));
-        let is_partial = table.rows.iter().any(|row| row.orders == Orders::Partial);
+        let is_bounded = table.rows[0].orders != Orders::All;
+        let partial = table.rows.iter().find(|row| row.orders == Orders::Partial);
         let clauses = [
-            (!is_complete && is_partial).then(|| "faults in only some orders".to_owned()),
+            partial
+                .filter(|_| !is_complete)
+                .map(fault_table::partial_orders),
             (!is_complete && scope.bounds.faults().len() > 1)
                 .then(|| "one kind of fault at a time".to_owned()),
             self.case

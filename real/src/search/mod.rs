@@ -184,6 +184,7 @@ impl Proxy {
             let mut result = SearchResult::new(runner, results, verdict)?;
             if result.limit.is_some() && !runner.told_idle.is_empty() {
                 // The stops were not examined, so the workers may have exited before doing their work.
+                result.coverage.is_valid_sample = false;
                 for row in &mut result.coverage.table.rows {
                     row.orders = row.orders.min(fault::Orders::Partial);
                 }

@@ -23,6 +23,9 @@ pub struct FaultCoverage {
     pub unfinished: BTreeMap<Vec<FaultKind>, String>,
     /// The virtual time that the [punctual run](SearchOptions::wakeups) has covered, or zero without one.
     pub punctual_time: Duration,
+    /// Whether the runs are of polling workers, have reached their work, and have left nothing out but
+    /// other orders. They then support a partial pass even if no row is complete.
+    pub is_valid_sample: bool,
 }
 
 pub(super) struct FaultParts {
@@ -63,9 +66,15 @@ impl FaultParts {
         }
         pending.push(bounds);
         pending.dedup();
+        // The polls of workers can have so many orders that no fault would ever be tried.
+        let reserved = if options.wakeups.is_some() && pending.len() > 1 {
+            work::left() / 2
+        } else {
+            0
+        };
         FaultParts {
             pending: pending.into(),
-            reserved: 0,
+            reserved,
             completed: BTreeSet::new(),
             seen: FaultCoverage::default(),
             allows_delays: case.bounds.delays != Some(0),

@@ -168,13 +168,16 @@ impl<'a> StageResults<'a> {
     /// Returns what the runs have established under each kind of fault.
     pub(crate) fn coverage(&self) -> FaultCoverage {
         let parts = &self.search.parts;
-        parts.coverage(match self.options.wakeups {
-            _ if !self.search.is_sound() || self.findings.has_unreproduced => {
-                fault::Orders::Partial
-            }
+        let is_sound = self.search.is_sound() && !self.findings.has_unreproduced;
+        let orders = match self.options.wakeups {
+            _ if !is_sound => fault::Orders::Partial,
             Some(count) if parts.has_resting_worker => fault::Orders::UpToWakeups(count),
             _ => fault::Orders::All,
-        })
+        };
+        FaultCoverage {
+            is_valid_sample: is_sound && parts.has_resting_worker,
+            ..parts.coverage(orders)
+        }
     }
 
     /// Combines the result of the stages with the findings, the counts and the notes.

@@ -112,7 +112,7 @@ impl<'a> Search<'a> {
                 self.warm_ups += 1;
                 return Err(Halt::Retry(Retry::WarmUp));
             }
-            if self.parts.must_yield() {
+            if self.parts.must_yield() && self.counts.executions > 0 && !self.has_missed_work() {
                 self.end_part(false);
             }
             let Some(bounds) = self.parts.current() else {

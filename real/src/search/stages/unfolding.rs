@@ -434,7 +434,14 @@ impl Unfolding {
     ///
     /// [`next_prefix`](Self::next_prefix) begins with the faults at the end of a run. For workers that
     /// keep polling, the job is done by then, and the budget could end before any fault has struck it.
+    /// For the same reason, the steps that commit or that follow a commit of their process come first.
+    /// A worker may send many queries before it claims a job.
     pub(super) fn earliest_untried_fault(&self) -> Option<Order> {
+        self.untried_fault(true)
+            .or_else(|| self.untried_fault(false))
+    }
+
+    fn untried_fault(&self, needs_commit: bool) -> Option<Order> {
         let mut state = State::new(self.process_count);
         for step in &self.paths.first()?.steps {
             let event = self.predict(&state, step.choice)?;
@@ -444,7 +451,13 @@ impl Unfolding {
                 let strikes_mover = choice.0 == mover || matches!(choice.1, Move::Delay(_));
                 choice.1.is_fault() && strikes_mover && self.predict(&state, **choice).is_none()
             };
+            let mut adjacent = state.histories[mover]
+                .last()
+                .into_iter()
+                .chain(Some(&event));
+            let is_at_commit = adjacent.any(|event| self.step(*event).footprint.may_commit());
             if self.is_visible(event)
+                && (is_at_commit || !needs_commit)
                 && let Some(fault) = moves.iter().find(is_untried)
             {
                 let other = moves

@@ -56,7 +56,7 @@ fn a_limit_among_the_faults_keeps_the_result_without_a_fault() {
 }
 
 #[test]
-fn the_first_fault_strikes_before_the_work_is_done() {
+fn the_first_fault_strikes_at_the_first_commit() {
     let (_, coverage) = search(&mut workers(|run, _| {
         if let Some(at) = run
             .path
@@ -67,7 +67,7 @@ fn the_first_fault_strikes_before_the_work_is_done() {
             run.completion = Completion::Unfinished(format!("step {at}"));
         }
     }));
-    assert_eq!(coverage.unfinished[&vec![FaultKind::Crash]], "step 0");
+    assert_eq!(coverage.unfinished[&vec![FaultKind::Crash]], "step 2");
 }
 
 #[test]
@@ -94,6 +94,19 @@ fn the_kinds_of_faults_share_the_steps_that_are_left() {
                 .is_checked()
         );
     });
+}
+
+#[test]
+fn workers_get_faults_before_their_orders_without_a_fault_are_finished() {
+    let _budget = Allowance::part(100);
+    let runner = workers(|run, _| {
+        run.has_resting_worker = true;
+        work::charge(60);
+    });
+    let (_, mut coverage) = search(&mut runner.halting(nth(3, Ordered), time_limit()));
+    assert!(coverage.is_valid_sample);
+    assert_eq!(coverage.table.row(None).orders, fault::Orders::Partial);
+    assert_eq!(coverage.table.row(CRASH).orders, fault::Orders::Partial);
 }
 
 #[test]
@@ -126,6 +139,7 @@ fn a_job_that_one_order_leaves_unfinished_without_a_fault_rules_out_a_pass() {
         }
     }));
     assert!(why_incomplete(&found.verdict).starts_with("a job may be lost"));
+    assert!(!coverage.is_valid_sample);
     assert_eq!(coverage.table.row(None).orders, fault::Orders::Partial);
 }
 
