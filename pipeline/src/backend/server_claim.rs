@@ -164,13 +164,19 @@ impl Claim<'_> {
                     ),
                 });
         }
-        let is_injectable = |kind| obstacle(kind, case.database).is_none();
+        // The clock of a server cannot be advanced, so even a correct queue leaves a job unfinished
+        // there if it waits for a lease. On SQLite, the lease would have expired.
+        let unfinished = unfinished_jobs(coverage);
+        let is_undecidable = |kind| {
+            case.database != Dialect::Sqlite && unfinished.iter().any(|job| job.blamed == kind)
+        };
+        let is_checkable = |kind| obstacle(kind, case.database).is_none() && !is_undecidable(kind);
         let mut unchecked = table
             .rows
             .iter()
             .filter(|row| !row.is_checked())
             .filter_map(|row| row.fault);
-        let is_short = unchecked.any(|kind| self.requires(kind) || is_injectable(kind));
+        let is_short = unchecked.any(|kind| self.requires(kind) || is_checkable(kind));
         // Without a contract, the scope of `holds` says that the default delay was not injected.
         let is_proved = |row: &FaultRow| {
             row.orders == Orders::All
@@ -179,7 +185,7 @@ impl Claim<'_> {
         if let Some((verdict, advice)) =
             fault_table::shortfall(&table, &case.bounds).filter(|_| is_short)
         {
-            found.verdict = match unfinished_jobs(coverage).first() {
+            found.verdict = match unfinished.first() {
                 Some(job) => {
                     Verdict::stopped(format!("a job was left unfinished after {}", job.cause))
                 }
@@ -242,11 +248,20 @@ mod tests {
 
     /// Concludes a search on a server, in which runs with these kinds of faults left a job unfinished.
     fn conclude(unfinished: &[&[FaultKind]], names_faults: bool) -> Exploration {
+        conclude_on(Dialect::Postgres, unfinished, names_faults)
+    }
+
+    fn conclude_on(
+        database: Dialect,
+        unfinished: &[&[FaultKind]],
+        names_faults: bool,
+    ) -> Exploration {
         let text = "title = 't'\ndatabases = ['postgres']\n\
                     process = [{ name = 'worker', count = 2, command = ['true'] }]";
         let source = Source::new("test.toml", text.to_owned());
         let mut case = Scenario::parse(source).unwrap().cases[0].clone();
         case.bounds = case.bounds.with_faults("crash,drop,kill").unwrap();
+        case.database = database;
         case.live.names_faults = names_faults;
         let mut coverage = FaultCoverage::default();
         for fault in [None, Some(Crash), Some(Drop)] {
@@ -273,8 +288,17 @@ mod tests {
     }
 
     #[test]
+    fn an_unfinished_job_is_excused_only_where_no_lease_can_expire() {
+        let mut found = conclude(&[&[Crash]], false);
+        assert!(found.verdict.is_clean_sample());
+        assert!(!found.faults.row(Some(Crash)).is_checked());
+        let found = conclude_on(Dialect::Sqlite, &[&[Crash]], false);
+        assert!(!found.verdict.is_clean_sample());
+    }
+
+    #[test]
     fn an_unfinished_job_is_blamed_on_the_fault_that_explains_it_alone() {
-        let found = conclude(&[&[Crash], &[Crash, Drop]], false);
+        let found = conclude(&[&[Crash], &[Crash, Drop]], true);
         let reason = "a job was left unfinished after a crash";
         assert_eq!(found.verdict, Verdict::stopped(reason));
         let advice = found.notes.last().unwrap().to_string();
@@ -283,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_job_left_unfinished_by_two_faults_together_rules_out_a_pass() {
-        let found = conclude(&[&[Crash, Drop]], false);
+        let found = conclude(&[&[Crash, Drop]], true);
         let reason = "a job was left unfinished after a crash together with a dropped connection";
         assert_eq!(found.verdict, Verdict::stopped(reason));
         let advice = found.notes.last().unwrap().to_string();
