@@ -16,7 +16,7 @@
 
 mod backend;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,10 @@ use crate::halt::{Halt, Interrupt, Retry};
 /// proof that it is deterministic. It exceeds a second, so that even a timestamp in whole seconds
 /// would differ.
 pub(crate) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
+
+/// The [steps](work) that must lie between two such runs. They usually take about as long as
+/// [`AGREEMENT_INTERVAL`], but do not depend on the speed of the machine.
+const AGREEMENT_STEPS: u64 = 1_000;
 
 /// The maximum total size, in bytes, of the program behavior that is recorded for reuse in later
 /// runs.
@@ -174,8 +178,8 @@ fn head(response: &Response) -> Response {
 /// Whether repeated runs have shown that a program always reacts to an input in the recorded way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Agreement {
-    /// The reaction was first recorded at this time. No later run has confirmed it yet.
-    Unconfirmed(Instant),
+    /// No later run has confirmed the reaction yet.
+    Unconfirmed,
     Confirmed,
     /// Two runs have reacted differently to the same inputs.
     Varies,
@@ -221,11 +225,23 @@ pub(crate) enum Reuse {
     Always,
 }
 
+/// The start of a run, with the number of nodes that had been recorded and of steps that had been spent.
+#[derive(Clone, Copy, Debug)]
+struct RunStart {
+    nodes: usize,
+    steps: u64,
+    time: Instant,
+}
+
 /// The recorded behavior of all programs, as a trie. Each path is a sequence of inputs, such as
 /// replies of the database, and each node has the program's reaction to the last of these inputs.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     nodes: Vec<Node>,
+    /// The number of `nodes`, from the first, that are old enough for the current run to confirm them.
+    confirmable: usize,
+    /// The starts of the runs within the last [`AGREEMENT_STEPS`], the oldest first.
+    recent_starts: VecDeque<RunStart>,
     /// The index in `nodes` of the trie's root for each group of identical processes, by the name
     /// of the group.
     roots: BTreeMap<Arc<str>, usize>,
@@ -248,6 +264,32 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
+    /// Decides which reactions the next run can confirm, and returns how long that run must wait so that
+    /// they are [`AGREEMENT_INTERVAL`] old. The decision rests on steps, because a reused reaction saves
+    /// steps, and the load of the machine would otherwise change how far a budget reaches.
+    pub(crate) fn begin_run(&mut self) -> Duration {
+        let mut wait = Duration::ZERO;
+        if self.reuse != Reuse::Agreed || self.shares_files {
+            return wait;
+        }
+        let steps = work::spent();
+        self.recent_starts.push_back(RunStart {
+            nodes: self.nodes.len(),
+            steps,
+            time: Instant::now(),
+        });
+        while let Some(&start) = self.recent_starts.front()
+            && start.steps + AGREEMENT_STEPS <= steps
+        {
+            self.recent_starts.pop_front();
+            if start.nodes > self.confirmable {
+                self.confirmable = start.nodes;
+                wait = AGREEMENT_INTERVAL.saturating_sub(start.time.elapsed());
+            }
+        }
+        wait
+    }
+
     /// Returns what the runs so far have left out. The use of a SQLite file comes first, because it
     /// is the likely cause of any other problem.
     pub(crate) fn leftovers(&self) -> Vec<Leftover> {
@@ -268,7 +310,7 @@ impl Histories {
     fn add(&mut self, reaction: Reaction) -> usize {
         self.nodes.push(Node {
             reaction,
-            agreement: Agreement::Unconfirmed(Instant::now()),
+            agreement: Agreement::Unconfirmed,
             children: BTreeMap::new(),
         });
         self.nodes.len() - 1
@@ -314,9 +356,7 @@ impl Histories {
         let is_alike = node.reaction.is_like(reaction);
         node.agreement = match before {
             _ if !is_alike => Agreement::Varies,
-            Agreement::Unconfirmed(seen)
-                if self.reuse == Reuse::Agreed && seen.elapsed() > AGREEMENT_INTERVAL =>
-            {
+            Agreement::Unconfirmed if self.reuse == Reuse::Agreed && at < self.confirmable => {
                 Agreement::Confirmed
             }
             unchanged => unchanged,
@@ -654,6 +694,22 @@ impl ProgramDriver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn steps_decide_when_a_reaction_is_confirmed() {
+        let mut histories = Histories::default();
+        let at = histories.add(Reaction::default());
+        for (steps, expected) in [
+            (0, Agreement::Unconfirmed),
+            (AGREEMENT_STEPS - 1, Agreement::Unconfirmed),
+            (1, Agreement::Confirmed),
+        ] {
+            work::charge(steps);
+            histories.begin_run();
+            assert!(histories.compare(at, &Reaction::default()).is_ok());
+            assert_eq!(histories.nodes[at].agreement, expected);
+        }
+    }
 
     #[test]
     fn output_that_varies_stays_that_of_the_first_run_and_does_not_prevent_reuse() {

@@ -222,6 +222,7 @@ impl Runner for ServerRunner<'_> {
         let inspect = self.inspect.clone();
         let mut initial_state = self.initial_state.take();
         self.histories.reuse = self.test.map_or(Reuse::Agreed, |_| Reuse::Always);
+        std::thread::sleep(self.histories.begin_run());
         let result = self.execute(policy.clone(), plan.processes, interrupt, |run, watch| {
             if let Some(analysis) = run.database.analysis().filter(|_| plan.is_traced) {
                 run.start_tracing(analysis, case.database);
