@@ -101,6 +101,14 @@ def test_a_lease_expires_only_when_its_time_has_passed(tmp_path, arguments, expe
     assert status == ("TWICE" in expected), report
 
 
+def test_a_failed_row_does_not_stop_the_others(tmp_path):
+    options = "--on sqlite --at-most-once 'job * handled' --budget 12000"
+    status, report = check_queue(tmp_path, LEASE_QUEUE, options, "30 0")
+    assert status == 1, report
+    assert "delay violated" in report
+    assert "crash not checked" not in report
+
+
 CLAIM_BY_DELETING = """
 import os, psycopg, time
 

@@ -111,6 +111,18 @@ impl FaultParts {
         self.reserved = work::left() - work::left() / singles.count().max(1) as u64;
     }
 
+    /// Gives up the parts with the kind of fault whose row has failed in `order`. Returns whether
+    /// the search should continue, which it does if `order` has a fault and another kind awaits its turn.
+    pub(super) fn abandon_row(&mut self, order: &[(usize, Move)]) -> bool {
+        let Some(failed) = kinds_in(order).pop() else {
+            return false;
+        };
+        self.advance(false);
+        self.pending
+            .retain(|bounds| !bounds.faults().contains(&failed));
+        !self.pending.is_empty()
+    }
+
     pub(super) fn add_run(&mut self, run: &RunRecord) {
         let kinds = kinds_in(&run.path.order());
         let table = &mut self.seen.table;

@@ -68,7 +68,7 @@ pub(super) fn find_violations(
 
 fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result<Verdict, Halt> {
     let options = results.options;
-    results.run_serial_then(runner, |runner, results| {
+    let result = results.run_serial_then(runner, |runner, results| {
         // The perturbed run is an extra serial run that shows which values are generated. A scan
         // postpones it until a concurrent run differs from the serial ones, which in most races
         // never happens.
@@ -85,7 +85,18 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
                 last = locate_findings(runner, results, None)?;
             }
             if let Some(last) = last {
-                return explain_last(runner, results, last).map(Verdict::from);
+                let continues =
+                    options.case.has_contract() && results.search.parts.abandon_row(&last.order);
+                // Only one violation is shown, and one without a fault matters most.
+                let has_fault = last.order.iter().any(|(_, chosen)| chosen.is_fault());
+                let violation = match results.failed_row.take().filter(|_| has_fault) {
+                    Some(earlier) => earlier,
+                    None => explain_last(runner, results, last)?,
+                };
+                if !continues {
+                    return Ok(violation.into());
+                }
+                results.failed_row = Some(violation);
             }
         }
         // If the application servers keep running, check once more that they have kept no state.
@@ -93,7 +104,12 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
         // second request leaves in memory might never affect a run.
         results.serial.run_control(runner, Processes::Exchanged)?;
         Ok(results.search.verdict())
-    })
+    });
+    // The violation stands however the search of the other rows has ended.
+    results
+        .failed_row
+        .take()
+        .map_or(result, |violation| Ok(violation.into()))
 }
 
 /// Reproduces those counterexamples in `all` that show something new, and adds them to the

@@ -32,6 +32,8 @@ pub(crate) struct StageResults<'a> {
     /// The violation that ends the search, saved before the runs that look for its cause. It is
     /// reported if those runs panic.
     pub(super) unexplained: Option<Violation>,
+    /// The violation of the first kind of fault that has failed, if the search has continued with others.
+    pub(super) failed_row: Option<Violation>,
     /// The note on a panic that has ended the search.
     panic_note: Option<Note>,
 }
@@ -44,6 +46,7 @@ impl<'a> StageResults<'a> {
             search: Search::new(options),
             findings: Findings::default(),
             unexplained: None,
+            failed_row: None,
             panic_note: None,
         }
     }
@@ -86,7 +89,12 @@ impl<'a> StageResults<'a> {
                 self.search.restart();
                 self.findings = Findings::default();
             }
-            Discarded::Everything => *self = StageResults::new(self.options),
+            Discarded::Everything => {
+                *self = StageResults {
+                    failed_row: self.failed_row.take(),
+                    ..StageResults::new(self.options)
+                }
+            }
         }
     }
 
@@ -100,7 +108,7 @@ impl<'a> StageResults<'a> {
         self.panic_note = Some(Note::hint(format!(
             "the search ended early because of an {reason}; this is a bug in Rowlock, so please report it"
         )));
-        if let Some(violation) = self.unexplained.take() {
+        if let Some(violation) = self.unexplained.take().or(self.failed_row.take()) {
             return Some(violation.into());
         }
         let has_finding = self.findings.violations().next().is_some();

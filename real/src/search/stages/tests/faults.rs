@@ -4,7 +4,7 @@ use rowlock_model::fault::{self, FaultKind};
 use rowlock_model::work::{self, Allowance};
 
 use super::*;
-use crate::search::run::{Completion, RunRecord};
+use crate::search::run::{Completion, Move, RunRecord};
 use crate::search::stages::FaultCoverage;
 use crate::search::stages::faults::FaultParts;
 
@@ -151,4 +151,19 @@ fn a_search_that_always_ends_before_the_job_is_vacuous_and_tries_no_fault() {
     }));
     assert_eq!(found.verdict, Verdict::Vacuous(VacuousReason::NoEnd));
     assert!(!coverage.table.row(CRASH).is_checked());
+}
+
+#[test]
+fn a_failed_row_leaves_the_other_kinds_of_faults_to_be_searched() {
+    let mut runner = workers(|_, _| {});
+    runner.case_mut().bounds.drops = 1;
+    runner.with_options(|_, mut options| {
+        options.divides_faults = true;
+        let mut parts = FaultParts::new(&options);
+        assert!(!parts.abandon_row(&[(0, Move::Release(0))]));
+        parts.advance(true);
+        assert!(parts.abandon_row(&[(0, Move::Crash(0))]));
+        assert_eq!(parts.current().unwrap().fault_list(), "drop");
+        assert!(parts.is_last());
+    });
 }
