@@ -52,6 +52,8 @@ pub(crate) struct ServerCase {
     /// The initial rows and the responses that a scan recorded in a test, if the case comes from
     /// one.
     pub(crate) test: Option<RecordedTest>,
+    /// The steps of the budget that the check has used on the simulator.
+    pub(crate) used_steps: u64,
 }
 
 impl ServerCase {
@@ -62,6 +64,7 @@ impl ServerCase {
             left_out: Vec::new(),
             note: None,
             test: None,
+            used_steps: 0,
         }
     }
 }
@@ -118,6 +121,15 @@ fn further_wakeups(found: &Exploration) -> Option<u32> {
             }
             _ => None,
         })
+}
+
+/// Charges a new `meter` with the steps that the simulator has used, and returns the allowance of the
+/// server. Those steps come out of the overdraft first, so that the server can still search if the
+/// simulator has used the whole budget.
+fn continue_budget(meter: &Meter, used_steps: u64) -> Allowance {
+    let whole = meter.left();
+    work::charge(used_steps);
+    Allowance::part(whole.min(meter.left_with_overdraft()))
 }
 
 /// Returns a function that stops a run after Ctrl-C, after `limit` unless it is zero, at `deadline`, or
@@ -473,7 +485,9 @@ impl Backend for Server<'_> {
         let stop = interruption(options.time_limit, options.deadline);
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
         let meter = self.budget().map(Meter::start);
-        let allowance = meter.as_ref().map(|meter| Allowance::part(meter.left()));
+        let allowance = meter
+            .as_ref()
+            .map(|meter| continue_budget(meter, self.searched.used_steps));
         if let Some(meter) = &meter {
             observer.stage(Some(Stage::on_server(&self.name(), meter)));
         }
@@ -679,5 +693,21 @@ impl Trials for ServerTrials<'_> {
         found.notes = Vec::from_iter(cannot_explore(&left_out).map(Note::assumption));
         found.notes.extend_from_slice(&self.obstacles);
         Some((found, trial.errors.new_errors(result.errors)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_simulator_and_the_server_share_one_budget() {
+        for (used, left) in [(0, 1_000), (600, 650), (1_000, 250), (1_300, 0)] {
+            let meter = Meter::start(Budget::Steps(1_000));
+            let allowance = continue_budget(&meter, used);
+            assert_eq!(work::left(), left);
+            drop(allowance);
+            assert_eq!(meter.used(), used);
+        }
     }
 }

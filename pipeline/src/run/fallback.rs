@@ -98,14 +98,15 @@ impl Checker<'_> {
         }
         let reason = state.objection.as_deref().unwrap_or_default();
         let simulated = state.exploration().map(|found| &found.scope);
-        let result = self.continue_on_server(&state.selected(), reason, simulated, report);
+        let result =
+            self.continue_on_server(&state.selected(), reason, simulated, state.steps, report);
         state.obstacle = result.err();
         state.obstacle.is_none()
     }
 
     /// Searches a case on a temporary server instead of the simulator, and completes `report`.
     /// `reason` says why the simulator's result cannot be used. `simulated` is the scope of the
-    /// search on the simulator, if that search finished.
+    /// search on the simulator, if that search finished. `used_steps` counts against the budget.
     ///
     /// Features that a real server cannot explore, such as clock advances, are removed from the
     /// case. If there are any, a search that finds nothing is `incomplete`.
@@ -117,6 +118,7 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         reason: &str,
         simulated: Option<&Scope>,
+        used_steps: u64,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let server = self.temporary_proxy(selected.case)?.version();
@@ -139,6 +141,7 @@ impl Checker<'_> {
         let searched = ServerCase {
             left_out: leave_out(&mut case, self.config),
             note: Some(format!("continued on {server}: {reason}")),
+            used_steps,
             ..ServerCase::new(case)
         };
         Proxy::check_supported(&with_injectable_faults(&searched.case))

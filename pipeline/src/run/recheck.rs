@@ -76,6 +76,8 @@ pub(super) struct CaseState<'a> {
     pub(super) attempt: Attempt,
     /// The duration of all searches on the simulator.
     elapsed: Duration,
+    /// The steps of the budget that those searches have used.
+    pub(super) steps: u64,
     pub(super) cross_check: Option<CrossCheck>,
     /// Why the simulator's result cannot be used, in one line: the SQL that the simulator has
     /// rejected, or the difference that the cross-check has found.
@@ -134,6 +136,7 @@ impl Checker<'_> {
             original: selected,
             case: selected.case.clone(),
             is_imported: selected.is_imported,
+            steps: attempt.steps,
             attempt,
             elapsed,
             cross_check: None,
@@ -200,6 +203,7 @@ impl Checker<'_> {
         let search = suite::search_alone(self.config, &variant, self.progress, self.on_violation);
         let (attempt, duration) = search.expect("the case has been searched before");
         state.elapsed += duration;
+        state.steps += attempt.steps;
         attempt
     }
 

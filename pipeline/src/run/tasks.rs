@@ -32,6 +32,8 @@ pub(crate) struct Finished {
     pub(crate) outcome: CaseOutcome,
     pub(crate) rejected: Rejected,
     pub(crate) outlines: Outlines,
+    /// The steps of the budget that the task has used.
+    pub(crate) steps: u64,
     /// The alternative plans that were searched, if the task had only a share of them.
     pub(crate) plans: PlanLog,
     pub(crate) elapsed: Duration,
@@ -117,6 +119,7 @@ fn run_one(
         outcome,
         rejected,
         outlines,
+        steps,
     } = attempt(
         selected.scenario,
         selected.case,
@@ -133,6 +136,7 @@ fn run_one(
         outcome,
         rejected,
         outlines,
+        steps,
         plans: options
             .plan_share
             .as_ref()
@@ -157,10 +161,12 @@ pub(crate) fn join(results: Vec<Finished>) -> (Attempt, Duration) {
             .or_default()
             .extend(own.iter().cloned());
     }
+    let steps = results.iter().map(|result| result.steps).sum();
     let attempt = rejected.with(join_outcomes(results));
     (
         Attempt {
             outlines,
+            steps,
             ..attempt
         },
         elapsed,

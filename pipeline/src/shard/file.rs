@@ -114,6 +114,8 @@ struct Record {
     outcome: CaseOutcome,
     rejected: Rejected,
     outlines: Outlines,
+    #[serde(default)]
+    steps: u64,
     /// The traces of the [`counterexamples`], which their own serialization omits.
     traces: Vec<Option<Box<Trace>>>,
     plans: PlanLog,
@@ -208,6 +210,7 @@ pub(super) fn write(
         outcome: result.outcome,
         rejected: result.rejected,
         outlines: result.outlines,
+        steps: result.steps,
         plans: result.plans,
         elapsed: result.elapsed,
     };
@@ -264,6 +267,7 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
             outcome: record.outcome,
             rejected: record.rejected,
             outlines: record.outlines,
+            steps: record.steps,
             plans: record.plans,
             elapsed: record.elapsed,
         };

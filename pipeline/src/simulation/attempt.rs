@@ -54,6 +54,8 @@ pub(crate) struct Attempt {
     pub(crate) rejected: Rejected,
     /// The statements that the programs have sent, if the case holds and may be cross-checked.
     pub(crate) outlines: Outlines,
+    /// The steps of the budget that the search has used, even if it has reached no verdict.
+    pub(crate) steps: u64,
 }
 
 impl Attempt {
@@ -97,6 +99,7 @@ impl Rejected {
             outcome,
             rejected,
             outlines: Outlines::new(),
+            steps: 0,
         }
     }
 

@@ -152,6 +152,7 @@ impl<'a> Check<'a> {
             interruption: interrupt::poll_now().err().and(interrupt::reason()),
         };
         let mut result = conclude(self.original, stages);
+        result.steps = self.meter.used();
         if let Some(found) = result.found_mut() {
             found.counts.steps = self.meter.used();
         }
