@@ -156,7 +156,7 @@ impl Claim<'_> {
             found
                 .scope
                 .omissions
-                .push(match coverage.punctual_time.as_millis() as u64 {
+                .insert(match coverage.punctual_time.as_millis() as u64 {
                     0 => "no wait for a handled job to be repeated".to_owned(),
                     ms => format!(
                         "one run without a fault followed for {}",
