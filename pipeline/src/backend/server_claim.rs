@@ -12,7 +12,7 @@ use rowlock_scenarios::scenario::When;
 
 use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
-use crate::{Exploration, Note, Setting, Verdict, fault_table};
+use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
 /// Returns why a kind of fault cannot be injected into programs on a real database, if it cannot.
 fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
@@ -157,7 +157,7 @@ impl Claim<'_> {
                 .scope
                 .omissions
                 .insert(match coverage.punctual_time.as_millis() as u64 {
-                    0 => "no wait for a handled job to be repeated".to_owned(),
+                    0 => "later repetitions of a job not checked".to_owned(),
                     ms => format!(
                         "one run without a fault followed for {}",
                         rough_duration_text(ms)
@@ -195,6 +195,11 @@ impl Claim<'_> {
             found.notes.push(advice);
         } else if !is_complete || !table.rows.iter().all(is_proved) {
             found.verdict = fault_table::pass(&table);
+            if let Verdict::Incomplete(IncompleteReason::NoViolation(headline)) = &mut found.verdict
+                && let Some(job) = unfinished.first()
+            {
+                *headline += &format!("; {} may lose a job", job.cause);
+            }
         }
         if table.has_contract || found.verdict != Verdict::Holds {
             found.faults = table;
@@ -291,6 +296,12 @@ mod tests {
     fn an_unfinished_job_is_excused_only_where_no_lease_can_expire() {
         let mut found = conclude(&[&[Crash]], false);
         assert!(found.verdict.is_clean_sample());
+        assert!(
+            found
+                .verdict
+                .to_string()
+                .ends_with("a crash may lose a job")
+        );
         assert!(!found.faults.row(Some(Crash)).is_checked());
         let found = conclude_on(Dialect::Sqlite, &[&[Crash]], false);
         assert!(!found.verdict.is_clean_sample());

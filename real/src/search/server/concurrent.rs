@@ -4,9 +4,9 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use rowlock_model::Outcome;
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::schedule::{Event, Loss};
+use rowlock_model::{Outcome, work};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
@@ -175,7 +175,9 @@ pub(super) fn follow(
     run.start_processes(case)?;
     run.take_step(None);
     if plan.options.wakeups == Some(0) {
-        return punctual::follow(run, checks);
+        // A traced run repeats a violation, and must reach it.
+        let reserve = if plan.is_traced { 0 } else { work::left() / 10 };
+        return punctual::follow(run, checks, reserve);
     }
     if run.file.is_some() {
         if case.has_contract() && plan.options.wakeups.is_some() {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rowlock_model::program::TIME_GRID;
+use rowlock_model::work;
 use rowlock_program::driver::{Clock, Driven};
 
 use super::checks::Checks;
@@ -109,8 +110,13 @@ impl Execution<'_> {
     }
 }
 
-/// Makes the punctual run of workers that have just started.
-pub(super) fn follow(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<RunRecord, Halt> {
+/// Makes the punctual run of workers that have just started. The run ends early once fewer than
+/// `reserve` steps of the budget are left, since an interrupted run could not say what it has covered.
+pub(super) fn follow(
+    run: &mut Execution<'_>,
+    checks: &mut Checks<'_>,
+    reserve: u64,
+) -> Result<RunRecord, Halt> {
     let count = run.members.len();
     let mut record = RunRecord::default();
     record.path.start.resize_with(count, Default::default);
@@ -143,6 +149,7 @@ pub(super) fn follow(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result
         if record.punctual_time > HORIZON
             || wakeups[process] > 2 * UNSEARCHED_WAKEUPS
             || steps_since_wakeup > MAX_CHOICES
+            || work::left() < reserve
         {
             return Ok(record);
         }
