@@ -101,6 +101,23 @@ def test_a_lease_expires_only_when_its_time_has_passed(tmp_path, arguments, expe
     assert status == ("TWICE" in expected), report
 
 
+RACE_WITH_JITTER = """
+import os, sqlite3, time, random
+db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+db.execute("INSERT INTO job VALUES (NULL, ?)", [time.time()])
+while True:
+    time.sleep(1+random.random())
+    for (job,) in db.execute("SELECT id FROM job WHERE until=0").fetchall():
+        db.execute("UPDATE job SET until=1 WHERE id=?", [job])
+        os.write(3, f"job {job} handled\\n".encode())
+"""
+
+
+def test_polls_at_different_times_do_not_excuse_a_double_claim(tmp_path):
+    _, report = check_queue(tmp_path, RACE_WITH_JITTER, "--on sqlite --faults none")
+    assert "none TWICE" in report
+
+
 def test_a_failed_row_does_not_stop_the_others(tmp_path):
     options = "--on sqlite --at-most-once 'job * handled' --budget 12000"
     status, report = check_queue(tmp_path, LEASE_QUEUE, options, "30 0")

@@ -129,13 +129,12 @@ impl<'a> Checks<'a> {
                     };
                     let state = &mut self.monitors[at].1;
                     let result = monitor.observe(state, process, &event, rows.as_deref());
+                    let is_job = monitor.excusable_job(&event).is_some();
+                    let stalls = run.listeners.get_mut::<Stalls>().filter(|_| is_job);
                     // A stall is a delay, but nothing can expire unless a program reads the clock.
-                    let is_delayed = run.activity.has_read_clock
-                        && run
-                            .listeners
-                            .get::<Stalls>()
-                            .is_some_and(|stalls| stalls.has_occurred);
-                    if (self.has_fault || is_delayed) && monitor.excusable_job(&event).is_some() {
+                    let is_delayed = stalls.is_some_and(|stalls| stalls.add_report(process))
+                        && run.activity.has_read_clock;
+                    if is_job && (self.has_fault || is_delayed) {
                         self.has_repetition |= result != MonitorResult::Ok;
                     } else {
                         self.report_monitor(run, at, result);

@@ -32,19 +32,28 @@ const HORIZON: Duration = Duration::from_secs(36 * 60 * 60);
 const QUIET_TIME_DIVISOR: u32 = 8;
 
 /// Recognizes that a worker which may hold a lease has been stalled for a whole sleep of another.
+///
+/// A stall excuses a repetition only if it can have caused it: the overtaking worker has committed a
+/// change, and the job is reported by that worker or by one that has committed later. The search varies
+/// the order of all commits, so it also reaches a double claim that precedes any such commit.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     /// The processes that have changed a row. No other process can hold a lease.
     writers: BTreeSet<usize>,
     /// Maps each process to the `writers` at the time of its latest sleep.
     writers_at_sleep: BTreeMap<usize, BTreeSet<usize>>,
-    pub(super) has_occurred: bool,
+    /// The processes that have made a step while one of those writers was overdue.
+    overtakers: BTreeSet<usize>,
+    /// The processes that have committed a change since the first commit of an overtaker, inclusive.
+    affected: BTreeSet<usize>,
+    /// Whether an affected process has reported the job.
+    has_affected_job: bool,
 }
 
 impl Listener for Stalls {
     fn on_file_step(&mut self, _: &mut Execution<'_>, step: &FileStep) {
         if !step.changes.is_empty() {
-            self.writers.insert(step.process);
+            self.add_commit(step.process);
         }
         if !step.slept.is_zero() {
             self.writers_at_sleep
@@ -54,12 +63,27 @@ impl Listener for Stalls {
 }
 
 impl Stalls {
+    fn add_commit(&mut self, process: usize) {
+        self.writers.insert(process);
+        if self.overtakers.contains(&process) || !self.affected.is_empty() {
+            self.affected.insert(process);
+        }
+    }
+
+    /// Records that a process reports the job, and returns whether a stall excuses a repetition.
+    pub(super) fn add_report(&mut self, process: usize) -> bool {
+        self.has_affected_job |= self.affected.contains(&process);
+        self.has_affected_job
+    }
+
     /// Records that `mover` makes a step. `due` returns the time of the next step of a process, if it
     /// has one.
     pub(super) fn before_step(&mut self, mover: usize, due: impl Fn(usize) -> Option<Duration>) {
         let writers = self.writers_at_sleep.get(&mover).into_iter().flatten();
         let mut times = writers.filter_map(|writer| due(*writer));
-        self.has_occurred |= times.any(|time| Some(time + RESOLUTION) < due(mover));
+        if times.any(|time| Some(time + RESOLUTION) < due(mover)) {
+            self.overtakers.insert(mover);
+        }
     }
 }
 
@@ -183,7 +207,10 @@ mod tests {
                 .writers_at_sleep
                 .insert(1, writers.iter().copied().collect());
             stalls.before_step(1, |process| Some(Duration::from_millis(due_ms[process])));
-            stalls.has_occurred
+            assert!(!stalls.add_report(1), "a poll alone takes no job over");
+            stalls.add_commit(1);
+            assert!(!stalls.add_report(0), "an earlier claim is not affected");
+            stalls.add_report(1)
         };
         assert!(is_stall(&[0], [0, 1_000]));
         assert!(!is_stall(&[], [0, 1_000]));
