@@ -169,7 +169,6 @@ pub(super) fn follow(
         else {
             return Ok(record);
         };
-        record.punctual_time = time.saturating_sub(*start.get_or_insert(time));
         if record.punctual_time > HORIZON
             || wakeups[process] > 2 * UNSEARCHED_WAKEUPS
             || steps_since_wakeup > MAX_CHOICES
@@ -181,6 +180,7 @@ pub(super) fn follow(
         match action {
             Action::Proceed(position) => {
                 steps_since_wakeup += 1;
+                record.punctual_time = time.saturating_sub(*start.get_or_insert(time));
                 run.proceed(process, position)?;
             }
             Action::Wake(elapsed) => {
