@@ -423,3 +423,43 @@ def test_a_batch_of_prisma_has_a_line_only_if_its_queries_share_it(tmp_path):
     (tmp_path / "node_modules" / "@prisma" / "client.js").write_text(BATCHING)
     found = run(tmp_path, "node", program.name, NODE_PATH=str(node_modules()))
     assert found == {"1": None, "2": None, **expected_lines(program, "3")}
+
+
+PYTHON_QUEUE = """\
+import os, psycopg
+class Connection(psycopg.Connection):
+    def execute(self, sql):
+        return super().execute(sql)
+def claim(table):
+    connection = Connection.connect(os.environ["DATABASE_URL"], autocommit=True)
+    connection.execute(f"UPDATE {table} SET n = 1")  # 1
+claim("counter")
+"""
+
+
+def test_a_library_has_a_line_although_its_innermost_function_only_calls_super(tmp_path):
+    module = tmp_path / "site-packages" / "jobs.py"
+    module.parent.mkdir()
+    module.write_text(PYTHON_QUEUE)
+    assert run(tmp_path, sys.executable, module) == expected_lines(module, "1")
+
+
+NODE_QUEUE = """\
+const pool = new (require('pg').Pool)({ connectionString: process.env.DATABASE_URL })
+const send = (sql) => pool.query(sql)
+module.exports = async function claim(table) {
+  const { rowCount } = await send(`SELECT n FROM ${table} WHERE n = 0`)
+  if (rowCount) await send(`UPDATE ${table} SET n = n + 1`)
+  await pool.end()
+}
+"""
+
+
+def test_the_statements_of_a_library_are_not_reported_at_its_helper(tmp_path):
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules" / "jobs.js").write_text(NODE_QUEUE)
+    (tmp_path / "program.cjs").write_text("require('jobs')('counter')")
+    options = ["--never=SELECT n FROM counter WHERE n > 1", "--fixes=never"]
+    finished = rowlock_run(tmp_path, options, "node", "program.cjs", NODE_PATH=str(node_modules()))
+    for part in ["jobs.js:4", "jobs.js:5"]:
+        assert part in finished.stdout

@@ -126,6 +126,17 @@ impl Names {
         }
     }
 
+    /// Like [`mention`](Self::mention), for a function of a library. A library often keeps the name
+    /// of its table in a setting, so the columns alone suffice.
+    pub(super) fn mention_in_library(&self, source: &str, first: u32, line: u32) -> Mention {
+        let by_columns = Names {
+            searched: [&self.searched[..], &self.written].concat(),
+            ..Names::default()
+        };
+        let mention = self.mention(source, first, line);
+        mention.max(by_columns.mention(source, first, line))
+    }
+
     /// Chooses the frame at which to report a query, if no function in `stack` mentions the columns
     /// of its condition. The chosen frame is marked with `Mention::Statement`.
     ///

@@ -15,6 +15,7 @@
 
 mod backtrace;
 mod comment;
+mod library;
 mod mention;
 mod rust;
 mod sqlite;
@@ -45,7 +46,7 @@ use crate::Endpoint;
 type Frame = (String, u32, Option<String>, u32);
 
 /// A call to a driver that is in progress.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 struct Call {
     id: String,
     /// The program's port of the connection, if it is known.
@@ -61,13 +62,17 @@ struct Call {
     /// The file and line from which an installed package has called the ORM or the driver on behalf
     /// of the application, such as `django_otp/models.py:320`.
     library: Option<String>,
+    /// The frames in installed packages between the application and the ORM or the driver,
+    /// innermost first. The first frame is at `library`.
+    #[serde(default)]
+    library_stack: Vec<Frame>,
     /// The handler of the HTTP request that is being served, if the logger knows the web framework.
     view: Option<View>,
 }
 
 /// The view, in the sense of a web framework's request handler, that serves the request during
 /// which a statement is sent.
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 struct View {
     /// The absolute path and the first line of its definition.
     path: String,
@@ -105,6 +110,7 @@ impl Call {
 /// which one, so the result has only the innermost frames that all of them share. `names` has the
 /// tables and columns of the statement, by which the responsible frame is marked.
 fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
+    let calls = Vec::from_iter(calls.iter().map(|call| library::attribute(call, names)));
     let calls = calls.iter();
     let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
     let common = stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
@@ -144,7 +150,7 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
     // A framework loads the session lazily, at whichever line first needs it, such as one with
     // `request.user`. That line is arbitrary, so report the definition of the view instead.
-    let is_indirect = |call: &&Call| call.orm.is_some() || call.library.is_some();
+    let is_indirect = |call: &Call| call.orm.is_some() || call.library.is_some();
     if names.reads_session && calls.clone().all(is_indirect) {
         // In a middleware, the view is not known yet, so the middleware's frame is reported
         // instead.

@@ -243,7 +243,8 @@ def current_origin():
         if packaged_name(path):
             if not own and not packaged:
                 library = "%s:%d" % (packaged_name(path), frame.f_lineno)
-            packaged.append(entry)
+            if not own:
+                packaged.append(entry)
         elif source_of(path):
             # This is an installed copy of a project file whose source has changed since. A report
             # treats a line in site-packages as the project's own only if `library` is not set.
@@ -256,6 +257,7 @@ def current_origin():
         "stack": own[:FRAMES_MAX] or packaged[:1],
         "orm": orm(),
         "library": library,
+        "library_stack": packaged[:FRAMES_MAX],
         "view": view and dict(view, sender=sender or library, is_bypassed=not own),
     }
 

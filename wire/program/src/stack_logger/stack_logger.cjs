@@ -42,8 +42,8 @@ const ORMS = new Map([
 
 // An origin describes where a call comes from. It has the frames (`stack`), whether they are in the
 // user's own code (`isOwn`), the ORM that they call (`orm`), and the place in an installed package
-// between the user's code and the ORM (`library`). If one ORM is built on another, the outer one
-// counts.
+// between the user's code and the ORM (`library`), with the frames in such packages (`libraryStack`).
+// If one ORM is built on another, the outer one counts.
 const UNKNOWN = { stack: [], isOwn: false }
 const origins = new WeakMap()
 const running = []
@@ -101,6 +101,7 @@ function origin() {
   // The frames in the installed package `application`. They are used only if the stack has no frame
   // of the user's own code, because that package may merely launch the user's code.
   const installed = []
+  const libraryStack = []
   let packaged, orm, library
   for (const site of callSites()) {
     const name = site.getFileName() ?? ''
@@ -120,15 +121,16 @@ function origin() {
       packaged ??= frame
       if (isInApplication(packaged[0]) && isInApplication(frame[0])) installed.push(frame)
       if (own.length === 0) library ??= `${file}:${frame[1]}`
+      if (own.length === 0 && libraryStack.length < FRAMES_MAX) libraryStack.push(frame)
     } else if (own.length === 0) orm = ORMS.get(dependency) ?? orm
   }
-  if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library }
+  if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library, libraryStack }
   if (packaged && !inherited.isOwn) {
     if (installed.length > 0) return { stack: installed.slice(0, FRAMES_MAX), isOwn: false, orm }
-    return { stack: [packaged], isOwn: false, orm, library }
+    return { stack: [packaged], isOwn: false, orm, library, libraryStack }
   }
   if (!orm && !library) return inherited
-  return { ...inherited, orm: inherited.orm ?? orm, library: library ?? inherited.library }
+  return { ...inherited, orm: inherited.orm ?? orm, ...(library && { library, libraryStack }) }
 }
 
 let calls = 0
@@ -136,9 +138,9 @@ const nextId = () => `${process.pid} ${threadId} ${calls++}`
 const log = (line, file = 'log') => fs.appendFileSync(path.join(__dirname, file), `${JSON.stringify(line)}\n`)
 
 // Logs the beginning of a call, and returns a function that logs its end.
-function begin(text, port, { stack, orm, library }) {
+function begin(text, port, { stack, orm, library, libraryStack }) {
   const id = nextId()
-  log({ id, text, port, stack, orm, library })
+  log({ id, text, port, stack, orm, library, library_stack: libraryStack })
   return () => log({ id })
 }
 
@@ -266,8 +268,9 @@ function sqliteArguments(args) {
 // Logs the beginning of a statement, and returns a function that logs one of the following outcomes.
 function beginSqlite(sql, args) {
   const id = nextId()
-  const { stack, orm, library } = origin()
-  log({ id, event: 'begin', sql: validText(sql), ...sqliteArguments(args), stack, orm, library }, 'sqlite-log')
+  const { stack, orm, library, libraryStack } = origin()
+  const call = { stack, orm, library, library_stack: libraryStack }
+  log({ id, event: 'begin', sql: validText(sql), ...sqliteArguments(args), ...call }, 'sqlite-log')
   return (outcome) => log({ id, ...outcome }, 'sqlite-log')
 }
 
