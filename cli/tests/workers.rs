@@ -77,6 +77,7 @@ fn a_finding_shows_the_write_that_came_too_late() {
     );
     let found = check(&["--at-most-once=job * handled"], &worker);
     assert_reports(&found, 1, &["→ 1 affected", "→ 0 affected"]);
+    assert_reports(&found, 1, &["Check then act", "affected no row"]);
     assert_eq!(found.1.matches("→ 1 row (1)").count(), 2, "{}", found.1);
 }
 

@@ -952,6 +952,9 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
                 earlier_reads: Vec::new(),
                 change,
             },
+            Link::Saw((step, _), write) if is_unmatched(step, write, log) => {
+                Fact::Unmatched { step, change }
+            }
             Link::Saw((read, _), _) => Fact::Saw { read, change },
             Link::Overwrote(earlier, later) => {
                 let lost = log.lost_columns(earlier, later);
@@ -969,7 +972,7 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     };
     let missed = links.iter().filter(|link| matches!(link, Link::Missed(..)));
     let missed: Vec<&Write<'_>> = missed.map(|link| link.write()).collect();
-    let has_seen = links.iter().any(|link| matches!(link, Link::Saw(..)));
+    let has_seen = facts.iter().any(|fact| matches!(fact, Fact::Saw { .. }));
     found.cause.pattern = match (links, &missed[..]) {
         (_, []) => None,
         ([Link::Missed(_, write), Link::Overwrote(earlier, later)], _)
@@ -986,6 +989,21 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     found.cause.facts = facts;
     found.tables = links.iter().map(|link| link.write().table).collect();
     found
+}
+
+/// Returns whether `step` is an `UPDATE` or a `DELETE` that affected no row, although its condition
+/// matched the row of `write` until that write. Such a statement is an attempt to act on the row, and
+/// not a second read of it.
+fn is_unmatched(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> bool {
+    let Some(Outcome::Done(result)) = &log.events[step].outcome else {
+        return false;
+    };
+    matches!(Verb::of_tag(&result.tag), Verb::Update | Verb::Delete)
+        && result.affected == 0
+        && log.scans(step, write.table).any(|scan| {
+            let matches = |row: &Row| scan.condition.evaluate(row).is_some();
+            write.old.is_some_and(matches) && !write.new.is_some_and(matches)
+        })
 }
 
 /// Returns Adya's name for the isolation anomaly if `links` are two dependencies that form a cycle
