@@ -93,10 +93,13 @@
 //!    |
 //! 15 |         .execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
 //!    |         --- check: reads 1; worker-2 then updates job
+//! 16 |         .await?;
 //! ...
 //! 21 |         .execute(
 //!    |         ^^^ act: updates 1 row
 //! 22 |             "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1",
+//! 23 |             &[id],
+//! 24 |         )
 //!    |
 //!    = Lost update: worker-1 overwrote a change that it had not seen
 //!    = the HTML report shows all 4 steps

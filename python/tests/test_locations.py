@@ -461,5 +461,11 @@ def test_the_statements_of_a_library_are_not_reported_at_its_helper(tmp_path):
     (tmp_path / "program.cjs").write_text("require('jobs')('counter')")
     options = ["--never=SELECT n FROM counter WHERE n > 1", "--fixes=never"]
     finished = rowlock_run(tmp_path, options, "node", "program.cjs", NODE_PATH=str(node_modules()))
-    for part in ["jobs.js:4", "jobs.js:5"]:
+    for part in [
+        "--> program.cjs:1",
+        "check: SELECT n FROM counter WHERE n = 0",
+        "the check is sent through jobs.js:4, in claim",
+        "act: UPDATE counter SET n = n + 1",
+        "the act is sent through jobs.js:5, in claim",
+    ]:
         assert part in finished.stdout

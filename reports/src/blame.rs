@@ -177,6 +177,12 @@ impl StatementView {
         self.describe(" ")
     }
 
+    /// Returns the statement's SQL on one line, without the qualifiers of its columns.
+    pub(crate) fn sql(&self) -> Option<String> {
+        let statement = self.frame.statement.as_ref()?;
+        Some(without_qualifiers(&one_line(&statement.sql)))
+    }
+
     /// Like [`line`](Self::line), but puts `separator` before the SQL instead of a space.
     pub(crate) fn describe(&self, separator: &str) -> String {
         let mut line = self.role.to_owned();
@@ -186,8 +192,7 @@ impl StatementView {
                 .map(|place| format!(" at {}", short_place(place))),
         );
         line += &format!(" ({})", self.frame.actor);
-        if let Some(statement) = &self.frame.statement {
-            let sql = without_qualifiers(&one_line(&statement.sql));
+        if let Some(sql) = self.sql() {
             line += &format!(":{separator}{}", shorten(&sql, LINE_PART_WIDTH));
         }
         if let Some(outcome) = &self.frame.outcome {
@@ -298,7 +303,11 @@ impl BlameView {
             .blame
             .iter()
             .flat_map(|blame| [&blame.check, &blame.act])
-            .filter_map(|statement| statement.place.as_ref())
+            .filter_map(|statement| {
+                let is_located =
+                    |call: &&StackFrame| statement.place.is_some() || call.library.is_some();
+                place(violation, statement).filter(is_located)
+            })
             .any(|place| !is_script_step(place));
         let mut facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
         let has_fault = facts.any(|f| {
@@ -450,7 +459,7 @@ fn short_place(place: &StackFrame) -> String {
     let is_rust = std::path::Path::new(&place.path)
         .extension()
         .is_some_and(|extension| extension == "rs");
-    let in_crate = place.library.clone();
+    let in_crate = library_line(place).map(str::to_owned);
     in_crate
         .filter(|line| is_rust && own.ends_with(line))
         .unwrap_or(own)
@@ -467,16 +476,22 @@ pub fn distinct_place(place: &StackFrame, stacks: &BTreeMap<usize, CallStack>) -
     let is_shared = calls.any(|other| {
         (&other.path, other.line) == (&place.path, place.line) && other.library != place.library
     });
-    let in_package = place.library.clone().filter(|_| is_shared);
-    in_package.unwrap_or_else(|| short_place(place))
+    let in_package = library_line(place).filter(|_| is_shared);
+    in_package.map_or_else(|| short_place(place), str::to_owned)
 }
 
-/// Returns the line of an installed package through which the line `place` has sent its statement.
+/// Returns the file and line of [`StackFrame::library`], without the name of the function.
+pub(crate) fn library_line(place: &StackFrame) -> Option<&str> {
+    place.library.as_ref()?.split(", in ").next()
+}
+
+/// Returns the line and the function of a package through which `place` has sent its statement.
 /// Returns `None` if there is none, or if it is `place` itself, as when the whole application is
 /// installed as a package.
 pub(crate) fn through(place: &StackFrame) -> Option<&String> {
     let own = place.to_string();
-    place.library.as_ref().filter(|line| !own.ends_with(*line))
+    let is_elsewhere = !own.ends_with(library_line(place)?);
+    place.library.as_ref().filter(|_| is_elsewhere)
 }
 
 #[cfg(test)]

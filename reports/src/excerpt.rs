@@ -10,6 +10,8 @@
 //! 33 |     Redemption.objects.create(coupon=coupon, user=user)
 //!    |     --- act: inserts 1 row
 //!    |
+//!    = check: SELECT 1 FROM shop_redemption WHERE coupon_id = 1 AND user_id = 1 LIMIT 1
+//!    = act: INSERT INTO shop_redemption (coupon_id, user_id) VALUES (1, 1)
 //!    = POST /coupons/{code}, twice at once: 201 and 201. One after another: 201 and 409.
 //! ```
 
@@ -31,6 +33,7 @@ use rowlock_model::{Outcome, Value};
 use crate::blame::{BlameView, CACHED_VALUE, StatementView, process, through};
 use crate::finding::error_name;
 use crate::layout::{pluralize, truncate, width, wrap};
+use crate::shorten::shorten_to_condition;
 use crate::site::Site;
 use crate::style::{Palette, paint};
 use crate::terminal::RenderOptions;
@@ -42,6 +45,8 @@ const GUTTER_WIDTH: usize = 7;
 const MARK_CHARS: usize = 3;
 /// The width to which a value that a query has read is cut.
 const VALUE_WIDTH: usize = 24;
+/// The width to which the SQL of a statement is shortened, before it is wrapped.
+const SQL_WIDTH: usize = 160;
 /// The terminal width that is passed to `annotate-snippets`. It is so large that the library never
 /// shortens a line. The library would remove the start of a long line, and could cut a secret in
 /// two, which would then not be masked.
@@ -72,7 +77,7 @@ impl Excerpt<'_> {
     pub(crate) fn render(&self, options: &RenderOptions) -> String {
         let room = options.width.saturating_sub(GUTTER_WIDTH);
         let blames = self.violation.map_or_else(Vec::new, BlameView::all);
-        let (labels, without_source) = self.labels(&blames);
+        let (labels, without_source) = self.labels(&blames, room);
         let mut groups = vec![self.title(options)];
         let mut functions = by_function(labels);
         for labels in &mut functions {
@@ -116,9 +121,9 @@ impl Excerpt<'_> {
 
     /// Returns a label for each blamed statement whose source line can be quoted, and the notes to
     /// print below the source. A statement without a source line gets a note with its SQL instead
-    /// of a label. A note also names the installed package that sent a labeled statement, if one
-    /// did.
-    fn labels<'a>(&self, blames: &'a [BlameView]) -> (Vec<Label<'a>>, Vec<String>) {
+    /// of a label. A labeled statement gets a note with its SQL unless the source shows that within
+    /// `room` columns, and a note with the installed package that sent it, if one did.
+    fn labels<'a>(&self, blames: &'a [BlameView], room: usize) -> (Vec<Label<'a>>, Vec<String>) {
         let mut labels = Vec::new();
         let mut notes = Vec::new();
         let Some(violation) = self.violation else {
@@ -135,15 +140,17 @@ impl Excerpt<'_> {
                 let frame = view.place.as_ref().filter(|_| !view.is_at_view());
                 let Some(frame) = frame.filter(|frame| !frame.excerpt.is_empty()) else {
                     notes.push(view.describe("\n  ") + &sequel);
+                    notes.extend(frame.and_then(|frame| library_note(view.role, frame)));
                     continue;
                 };
                 let mut role = view.role.to_owned();
                 if blames.len() > 1 || blame.kind == BlameKind::Forestalled {
                     role += &format!(" of {}", view.frame.actor);
                 }
-                notes.extend(
-                    through(frame).map(|line| format!("the {role} is sent through {line}")),
-                );
+                if let Some(sql) = view.sql().filter(|sql| !shows_sql(frame, sql, room)) {
+                    notes.push(format!("{role}: {}", shorten_to_condition(&sql, SQL_WIDTH)));
+                }
+                notes.extend(library_note(&role, frame));
                 let text = format!("{role}: {}{sequel}", result(violation, view));
                 labels.push(Label { frame, text });
             }
@@ -164,10 +171,10 @@ impl Excerpt<'_> {
         let first = numbers().min().unwrap_or(1);
         let mut source = String::new();
         let mut annotations = Vec::new();
-        // If a labeled line ends with an opening parenthesis, as in `db.query(`, the next line is
-        // shown too, because it has the arguments.
-        let is_open = |number: &u32| known.get(number).is_some_and(|text| text.ends_with('('));
-        let continuations = Vec::from_iter(numbers().filter(is_open).map(|number| number + 1));
+        let later = labels
+            .iter()
+            .flat_map(|label| call_lines(label.frame).skip(1));
+        let continuations = Vec::from_iter(later.map(|(number, _)| *number));
         let last = numbers().chain(continuations.iter().copied()).max();
         for number in first..=last.unwrap_or(first) {
             // A line whose text is in no frame's excerpt is left empty. It is far from every label,
@@ -195,6 +202,41 @@ impl Excerpt<'_> {
             .line_start(first as usize)
             .annotations(annotations)
     }
+}
+
+/// Returns the numbered lines of the call that starts at `frame`, with its arguments and the methods
+/// that are chained to it.
+fn call_lines(frame: &StackFrame) -> impl Iterator<Item = &(u32, String)> {
+    let mut open = 0;
+    let later = frame
+        .excerpt
+        .iter()
+        .filter(|(number, _)| *number >= frame.line);
+    later.take_while(move |(number, text)| {
+        let belongs = *number == frame.line || open > 0 || text.trim_start().starts_with('.');
+        open += text.matches(['(', '[']).count();
+        open = open.saturating_sub(text.matches([')', ']']).count());
+        belongs
+    })
+}
+
+/// Returns whether the call at `frame`, cut to `room` columns, has all the words of `sql` in their
+/// order. Numbers and symbols are not compared, because a driver may replace `%s` with `$1` or `7`.
+fn shows_sql(frame: &StackFrame, sql: &str, room: usize) -> bool {
+    let is_separator = |c: char| !c.is_alphabetic();
+    let lines = Vec::from_iter(call_lines(frame).map(|(_, text)| truncate(text, room)));
+    let mut shown = lines.iter().flat_map(|line| line.split(is_separator));
+    let mut words = sql.split(is_separator).filter(|word| !word.is_empty());
+    words.all(|word| shown.any(|other| other == word))
+}
+
+/// Names the line and the function of the library that sends the statement with this `role`, such as
+/// `check`. Returns `None` if the code at `frame` sends the statement without a library.
+fn library_note(role: &str, frame: &StackFrame) -> Option<String> {
+    let place = frame.library.as_ref()?;
+    // The heading of an excerpt from the library itself already has its line and its function.
+    let is_new = through(frame).is_some() || frame.excerpt.is_empty();
+    is_new.then(|| format!("the {role} is sent through {place}"))
 }
 
 /// Groups labels by their file and function, in the order in which those first appear.

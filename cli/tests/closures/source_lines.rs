@@ -127,3 +127,25 @@ fn tokio_postgres_statements_on_a_real_server() {
     let explorer = rowlock::postgres().client("worker", with_tokio_postgres);
     assert_located(explorer.on("postgres"), "0134567");
 }
+
+#[test]
+fn a_race_shows_its_whole_calls_and_their_sql() {
+    const READ: &str = "SELECT runs FROM job WHERE id = $1";
+    async fn claim(db: Database) -> sqlx::Result<()> {
+        let pool = PgPool::connect(db.url()).await?;
+        let runs: i32 = sqlx::query_scalar(READ).bind(1).fetch_one(&pool).await?;
+        sqlx::query("UPDATE job SET runs = runs + $1 WHERE id IN ($2, $3)")
+            .bind(1 - runs)
+            .bind(1)
+            .bind(7)
+            .execute(&pool)
+            .await?; // the end of the act
+        Ok(())
+    }
+    let explorer = crate::jobs().client("worker", claim).count(2);
+    let explorer = explorer.never(crate::RUNS_ONCE, crate::RUNS_TWICE);
+    let report = explorer.assert_violated(crate::RUNS_ONCE).to_string();
+    for part in [READ, "UPDATE job SET", ".bind(7)", "the end of the act"] {
+        assert_eq!(report.matches(part).count(), 1, "{part}: {report}");
+    }
+}

@@ -99,7 +99,7 @@ fn no_job_runs_twice() {
         &format!("tests/library/main.rs:{}", BEFORE_CLAIM + 11),
         "src/workers/claims.rs:21",
     );
-    for offset in [5, 11, 12] {
+    for offset in [5, 6, 11, 12, 13, 14] {
         let [actual, shown] = [BEFORE_CLAIM, 10].map(|start| format!("\n{} |", start + offset));
         timeline = timeline.replace(&actual, &shown);
     }

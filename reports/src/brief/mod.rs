@@ -26,7 +26,7 @@ use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, distinct_place, is_script_step, short_answers};
+use crate::blame::{BlameView, distinct_place, is_script_step, library_line, short_answers};
 use crate::excerpt::Excerpt;
 use crate::explain::{Explanation, OldSnapshot, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
@@ -466,7 +466,7 @@ fn locations(
         // omitted instead of truncated.
         if is_script_step(call) && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
             (at, format!("line {}", call.line))
-        } else if call.library.as_ref() == Some(&text) {
+        } else if library_line(call) == Some(&text) {
             (at, shorten_package_line(&text))
         } else {
             (at, truncate_start(&text, LOCATION_MAX_WIDTH))

@@ -7,10 +7,11 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock_model::call_stack::{CallStack, Mention, Orm};
+use rowlock_model::call_stack::{CallStack, Mention, Orm, StackFrame};
 use rowlock_scenarios::source::{file_frame, rust_frame};
 
-use super::mention::{Names, rust_function};
+use super::mention::{Names, rust_function, start_of_call};
+use super::{library, quote_whole_call};
 
 /// The packages that send statements on behalf of their callers, or only pass calls on.
 const INTERMEDIARIES: &str = "alloc async_stream async_trait bb8 bb8_postgres core deadpool \
@@ -160,7 +161,8 @@ impl Backtrace {
         let packaged = naming.or(in_packages.first()).copied();
         // A macro such as `select!` adds several frames with the line of its call.
         stack.dedup();
-        if stack.is_empty() {
+        let is_in_workspace = !stack.is_empty();
+        if !is_in_workspace {
             stack
                 .extend(packaged.and_then(|(path, line)| file_frame(Path::new(path), *line, None)));
         }
@@ -169,17 +171,34 @@ impl Backtrace {
                 frame.function = Some(name);
                 frame.mention = mention;
             }
+            if is_in_workspace && let Some(moved) = at_start_of_call(frame) {
+                *frame = moved;
+            }
         }
         names.assign_query(&mut stack, None);
         if let Some(innermost) = stack.first_mut() {
             innermost.orm = orm;
             innermost.library = packaged.and_then(|(path, line)| {
                 let (directory, file) = split_package(path)?;
-                Some(format!("{directory}/src/{file}:{line}"))
+                let function = function_at(path, *line, names).map(|(name, _)| name);
+                let file = format!("{directory}/src/{file}");
+                Some(library::describe(&file, *line, function.as_deref()))
             });
         }
         stack
     }
+}
+
+/// Returns `frame` moved to the first line of its chain of methods. A backtrace has the line of the
+/// `.await`, which rustfmt usually puts on a line of its own.
+fn at_start_of_call(frame: &StackFrame) -> Option<StackFrame> {
+    let source = fs::read_to_string(&frame.path).ok()?;
+    let (_, first) = rust_function(&source, frame.line)?;
+    let start = start_of_call(&source, first, frame.line).min(frame.line);
+    let mut moved = file_frame(Path::new(&frame.path), start, frame.function.clone())?;
+    moved.mention = frame.mention;
+    quote_whole_call(&mut moved, &source);
+    Some(moved)
 }
 
 /// Returns the name of the Rust function that contains a line of the file at `path`, and whether
@@ -251,7 +270,7 @@ mod tests {
         let describe = |text: &str| {
             let stack = Backtrace::parse(text, &["sqlx_postgres"]).call_stack(&Names::default());
             let [frame] = <[_; 1]>::try_from(stack).unwrap();
-            assert_eq!(frame.library.unwrap(), "queue-1.2.0/src/job.rs:2");
+            assert_eq!(frame.library.unwrap(), "queue-1.2.0/src/job.rs:2, in claim");
             (frame.line, frame.function)
         };
         assert_eq!(describe(&in_package), (2, Some("claim".to_owned())));

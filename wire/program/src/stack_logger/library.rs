@@ -43,8 +43,15 @@ fn responsible_frame<'a>(call: &'a Call, names: &Names) -> Option<(&'a Frame, St
         })
     });
     let (_, frame, name) = candidates.min_by_key(|(mention, ..)| Reverse(*mention))?;
-    let (_, line, ..) = frame;
-    Some((frame, format!("{name}:{line}")))
+    let (_, line, function, _) = frame;
+    Some((frame, describe(name, *line, function.as_deref())))
+}
+
+/// Names a place in a library, as in `queue/job.py:7, in claim`.
+pub(super) fn describe(file: &str, line: u32, function: Option<&str>) -> String {
+    let mut text = format!("{file}:{line}");
+    text.extend(function.map(|name| format!(", in {name}")));
+    text
 }
 
 /// Returns the parts of a path such as `@acme/queue/lib/job.js` that name its package.

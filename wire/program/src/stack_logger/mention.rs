@@ -462,19 +462,22 @@ fn call_length(lines: &[&str]) -> usize {
     last.map_or(lines.len().min(1), |at| at + 1)
 }
 
+/// Like [`call_length`], but includes the methods that are chained to the call on the following lines.
+pub(super) fn chain_length(lines: &[&str]) -> usize {
+    let is_link = |line: &&str| line.trim_start().starts_with('.');
+    let mut end = call_length(lines);
+    while lines.get(end).is_some_and(is_link) {
+        end += call_length(&lines[end..]);
+    }
+    end
+}
+
 /// Returns the identifiers in the call at which a frame waits, as far as its excerpt reaches. The call includes
 /// the methods that are chained to it on the following lines.
 fn names_in_call(frame: &StackFrame) -> Vec<&str> {
     let later = frame.excerpt.iter().filter(|(at, _)| *at >= frame.line);
     let lines = Vec::from_iter(later.map(|(_, text)| before_comment(text)));
-    let mut end = call_length(&lines);
-    while lines
-        .get(end)
-        .is_some_and(|line| line.trim_start().starts_with('.'))
-    {
-        end += call_length(&lines[end..]);
-    }
-    lines[..end]
+    lines[..chain_length(&lines)]
         .iter()
         .flat_map(|line| identifiers(line))
         .collect()

@@ -35,11 +35,14 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
-use self::mention::{Names, builds_condition, is_relay, start_of_call};
+use self::mention::{Names, builds_condition, chain_length, is_relay, start_of_call};
 use self::rust::Senders;
 use self::sqlite::RunningStatements;
 pub use self::sqlite::SqliteStatement;
 use crate::Endpoint;
+
+/// The most lines of one call that a report quotes. A call can contain a long callback.
+const CALL_LINES_MAX: usize = 20;
 
 /// A logged stack frame: the absolute path of the source file, the line, the name of the function,
 /// and the line on which that function starts.
@@ -132,6 +135,7 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
             if is_relay(&source, *line) {
                 continue;
             }
+            quote_whole_call(&mut frame, &source);
             frame.mention = names.mention(&source, *first, start.max(*line));
             builder = builder.or(builds_condition(&source, start, *line).then_some(stack.len()));
         }
@@ -163,6 +167,23 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
     stack.extend(view.and_then(View::frame));
     stack
+}
+
+/// Extends the excerpt of `frame` to the end of its call. `source` is the content of its file.
+fn quote_whole_call(frame: &mut StackFrame, source: &str) {
+    let lines = Vec::from_iter(source.lines().skip(frame.line.saturating_sub(1) as usize));
+    let end = frame.line + chain_length(&lines).min(CALL_LINES_MAX) as u32;
+    // The lines come from `file_frame` and not from `source`, because it masks their secrets.
+    while let Some(next) = frame.excerpt.last().map(|(number, _)| number + 1)
+        && next < end
+        && let Some(later) = file_frame(Path::new(&frame.path), next, None)
+        && !later.excerpt.is_empty()
+    {
+        let lines = later.excerpt.into_iter();
+        frame
+            .excerpt
+            .extend(lines.filter(|(number, _)| (next..end).contains(number)));
+    }
 }
 
 /// Returns whether `sql` is `parts` with any text between them.
