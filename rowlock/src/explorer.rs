@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::outcome::{Error, Expectation, Outcome, Verdict};
 use crate::scenario::{Scenario, Table, Value};
-use crate::{Database, Function, command, process};
+use crate::{Database, Function, Identity, command, process};
 
 /// The default budget, in steps, of the assertions that a partial result cannot satisfy. It is ten
 /// times that of the command.
@@ -188,6 +188,27 @@ impl Explorer {
         self.add_process(name, process::with_value(&value, function))
     }
 
+    /// Like [`client`](Self::client), but also tells the closure the name and the number of its process,
+    /// for example to store as the owner of a lease.
+    ///
+    /// These processes are not interchangeable, so their check needs more runs than that of a `client`.
+    ///
+    /// ```no_run
+    /// # async fn work(_: &str, _: &str) -> std::io::Result<()> { Ok(()) }
+    /// # let _ =
+    /// rowlock::postgres()
+    ///     .numbered_client("worker", |db, me| async move { work(db.url(), me.name()).await })
+    ///     .count(2)
+    /// # ;
+    /// ```
+    pub fn numbered_client<F, R, Kind>(mut self, name: &str, function: F) -> Explorer
+    where
+        F: FnOnce(Database, Identity) -> R + Function<R, Kind>,
+    {
+        self.scenario.numbered.push(self.scenario.processes.len());
+        self.add_process(name, process::with_identity(function))
+    }
+
     /// Adds a client that runs a program, in any language. `words` are the program and its arguments.
     ///
     /// The program finds the database in the environment variable `DATABASE_URL`. For a binary of
@@ -285,6 +306,13 @@ impl Explorer {
     /// that is claimed a second time.
     pub fn sometimes(self, name: &str, sql: impl AsRef<str>) -> Explorer {
         self.add_property("sometimes", named(name).with("sql", sql.as_ref()))
+    }
+
+    /// Requires that no line that matches `pattern` is ever [reported](crate::report). In the pattern,
+    /// `*` stands for any word, as in `"account * overdrawn"`.
+    pub fn never_reports(self, name: &str, pattern: &str) -> Explorer {
+        let property = named(name).with("report", pattern);
+        self.add_property("never", property.with("at_most", 0))
     }
 
     /// Requires that no line that matches `pattern` is [reported](crate::report) twice in a run.

@@ -47,7 +47,8 @@
 //! Rowlock starts the test executable again for each run of a client, and calls the closure in place of
 //! `main`. The process has its own memory, and starts in the current directory of the test. Therefore:
 //!
-//! - A closure cannot capture variables. Pass a value with [`Explorer::client_with`].
+//! - A closure cannot capture variables. Pass a value with [`Explorer::client_with`], or the name and
+//!   number of its process with [`Explorer::numbered_client`].
 //! - Static variables have their initial values in each process, and the test never sees a change to
 //!   them. A mock must call [`report`] instead of counting its calls.
 //! - The closure must initialize global state, such as a logger, even if the test has done so.
@@ -150,7 +151,7 @@ mod start;
 pub use explorer::{Explorer, mariadb, mysql, postgres, sqlite};
 pub use function::Function;
 pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
-pub use process::{Database, report};
+pub use process::{Database, Identity, report};
 
 /// Runs the examples in the README, which has a different path in the repository and in a package.
 #[cfg(all(doctest, target_os = "linux"))]

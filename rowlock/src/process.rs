@@ -70,6 +70,26 @@ impl Database {
     }
 }
 
+/// The name and the number of one process of a [numbered client](crate::Explorer::numbered_client).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    name: String,
+    number: u32,
+}
+
+impl Identity {
+    /// Returns the name that the process has in reports, such as `worker-2`. If the client `worker`
+    /// has only one process, its name is `worker`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the number of the process among those of its client, counted from 1.
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+}
+
 /// Reports an effect outside the database, such as `mail 7 sent`.
 ///
 /// Call this in a mock, and state a property of the reported lines with
@@ -135,6 +155,23 @@ where
         })
     };
     start::command_line(main, json)
+}
+
+/// Returns the command line of a process that calls `function` with its [`Identity`]. The caller must
+/// append one more word, which is a JSON array of the name and the number.
+pub(crate) fn with_identity<F, R, Kind>(function: F) -> Result<Vec<String>, String>
+where
+    F: FnOnce(Database, Identity) -> R + Function<R, Kind>,
+{
+    let main = |json: &str| {
+        run(|database| {
+            let (name, number) = serde_json::from_str(json)?;
+            F::run(|| function(database, Identity { name, number }))
+        })
+    };
+    let mut words = start::command_line(main, String::new())?;
+    words.pop();
+    Ok(words)
 }
 
 /// Runs the body of a process, and returns its exit status.

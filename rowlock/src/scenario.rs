@@ -109,6 +109,8 @@ pub(crate) struct Scenario {
     pub(crate) bounds: Table,
     pub(crate) setup_steps: Vec<Table>,
     pub(crate) processes: Vec<Table>,
+    /// The indexes in `processes` of the clients whose closures get their name and number.
+    pub(crate) numbered: Vec<usize>,
     /// Each property with its kind: `never`, `at_end` or `sometimes`.
     pub(crate) properties: Vec<(&'static str, Table)>,
 }
@@ -125,6 +127,29 @@ impl Scenario {
     }
 }
 
+/// Returns one definition for each process of `client`, with its name and number at the end of its
+/// command. The copies of a single definition would share one recording of their behavior.
+fn numbered_processes(client: &Table) -> Vec<Table> {
+    let count = client.get("count").unwrap_or(&Value::Integer(1));
+    let (Some(Value::Text(name)), Some(Value::List(command)), &Value::Integer(count @ 1..)) =
+        (client.get("name"), client.get("command"), count)
+    else {
+        // The command explains what is wrong with the definition, such as a count of 0.
+        return vec![client.clone()];
+    };
+    let process = |number: u32| {
+        let name = match count {
+            1 => name.clone(),
+            _ => format!("{name}-{number}"),
+        };
+        let mut command = command.clone();
+        command.push(Value::Text(serde_json::json!([name, number]).to_string()));
+        let process = client.clone().with("name", &*name).with("count", 1);
+        process.with("command", Value::List(command))
+    };
+    (1..=count).map(process).collect()
+}
+
 impl Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut keys = self.keys.clone();
@@ -137,7 +162,15 @@ impl Display for Scenario {
         }
         writeln!(f, "{}", keys.pairs().join("\n"))?;
         let steps = self.setup_steps.iter().map(|table| ("setup_step", table));
-        let processes = self.processes.iter().map(|table| ("process", table));
+        let mut processes = Vec::new();
+        for (at, client) in self.processes.iter().enumerate() {
+            if self.numbered.contains(&at) {
+                processes.extend(numbered_processes(client));
+            } else {
+                processes.push(client.clone());
+            }
+        }
+        let processes = processes.iter().map(|table| ("process", table));
         let properties = self.properties.iter().map(|(kind, table)| (*kind, table));
         for (name, table) in steps.chain(processes).chain(properties) {
             writeln!(f, "\n[[{name}]]\n{}", table.pairs().join("\n"))?;

@@ -196,3 +196,21 @@ fn an_expected_violation_gets_no_fix_by_default() {
     let expected = workers.assert_violated("serializable").to_string();
     assert!(!expected.contains("FOR UPDATE"), "{expected}");
 }
+
+#[test]
+fn a_numbered_client_knows_its_name_and_number() {
+    let check = |count, forbidden| {
+        jobs()
+            .numbered_client("worker", |db, me| async move {
+                send(db, "UPDATE job SET runs = runs + 1").await?;
+                rowlock::report(format!("{} is {}", me.name(), me.number()));
+                Ok(())
+            })
+            .count(count)
+            .never_reports("silent", forbidden)
+    };
+    check(1, "worker is 1").assert_violated("silent");
+    check(2, "worker-1 is 1").assert_violated("silent");
+    check(2, "worker-2 is *").assert_violated("silent");
+    check(2, "worker-2 is 1").assert_holds();
+}
