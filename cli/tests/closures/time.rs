@@ -313,3 +313,28 @@ fn a_timeout_after_missed_ticks_loses_the_mail() {
         )
         .assert_violated("none lost");
 }
+
+#[test]
+fn a_request_whose_future_is_dropped_by_a_timeout_is_named() {
+    let outcome = jobs()
+        .client("clerk", |db| async move {
+            let pool = PgPool::connect(db.url()).await?;
+            let work = async {
+                sqlx::query("UPDATE job SET runs = 2")
+                    .execute(&pool)
+                    .await?;
+                sqlx::query("DELETE FROM job")
+                    .execute(&pool)
+                    .await
+                    .map(drop)
+            };
+            timeout(Duration::from_secs(5), work)
+                .await
+                .unwrap_or(Ok(()))
+        })
+        .allow_no_contention()
+        .at_end(RUNS_ONCE, RUNS_TWICE)
+        .assert_violated(RUNS_ONCE);
+    let report = Vec::from_iter(outcome.to_string().split_whitespace()).join(" ");
+    assert!(report.contains(") probably timed out"), "{outcome}");
+}

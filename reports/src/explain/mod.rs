@@ -18,6 +18,7 @@ use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
 
+use crate::blame::library_line;
 use crate::finding;
 use crate::frame::{EventKind, Frame, OutcomeDetail};
 use crate::layout::duration;
@@ -47,7 +48,7 @@ pub struct Explanation {
 impl Explanation {
     /// Explains a counterexample.
     pub fn from_violation(violation: &Violation) -> Explanation {
-        let frames = Frame::from_events(&violation.schedule.events);
+        let frames = Frame::from_violation(violation);
         let trace = violation.trace.as_deref();
         Explanation::new(frames.iter().collect(), trace, violation.finding.as_ref())
     }
@@ -74,7 +75,9 @@ impl Explanation {
             noun: finding::noun(finding),
         };
         let facts = trace.cause.facts.iter();
-        let mut sentences: Vec<Phrase> = facts.filter_map(|f| narrator.sentence(f)).collect();
+        // A timeout comes first, because the short form of a report may omit the last sentences.
+        let mut sentences = Vec::from_iter(facts.clone().filter_map(|f| narrator.timeout(f)));
+        sentences.extend(facts.filter_map(|f| narrator.sentence(f)));
         sentences.extend(narrator.faults());
         sentences.extend(narrator.old_snapshot());
         if finding::is_for_review(finding) {
@@ -693,6 +696,29 @@ impl Narrator<'_> {
                 _ => 0,
             });
         rough_duration_text(advances.sum::<u64>() / 1_000)
+    }
+
+    /// Describes a [`Fact::Fault`] whose step is an ordinary request, which its program has given up on.
+    fn timeout(&self, fact: &Fact) -> Option<Phrase> {
+        let &Fact::Fault(at) = fact else {
+            return None;
+        };
+        let frame = self.frames[at];
+        let place = frame.stack.first().map(|call| match library_line(call) {
+            Some(line) => format!(" ({line})"),
+            None => format!(" ({call})"),
+        });
+        (frame.kind == EventKind::Step).then(|| {
+            phrase![
+                "The request of ",
+                self.actor(at),
+                " ",
+                step(at),
+                place.unwrap_or_default().as_str(),
+                " probably timed out or was canceled: a timer of the program fired before the reply, \
+                 and the program did not continue as it does after a prompt reply."
+            ]
+        })
     }
 
     /// Lists the faults and the clock advances.

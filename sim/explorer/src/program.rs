@@ -196,6 +196,10 @@ pub trait ExternalProgram {
     /// if it is unknown. This may start the program again, which does not affect the results of the
     /// other methods.
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
+
+    /// Returns a request that the program has given up on because one of its timers fired before the
+    /// reply, in the run that leads to the recorded step `last_step`. This may start the program again.
+    fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin>;
 }
 
 /// The explorer's interface to an unmodified program in the [live mode](crate::Explorer::live).
@@ -223,6 +227,9 @@ pub trait LiveProgram {
     /// Returns the call stack from which the program sent each of these requests. A stack is empty
     /// if it is unknown.
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
+
+    /// See [`ExternalProgram::timed_out_request`].
+    fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin>;
 }
 
 /// A step that a process is known to have, whether or not it ever runs.

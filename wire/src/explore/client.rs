@@ -126,6 +126,10 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().branch_notes()
     }
 
+    fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin> {
+        self.recording.borrow().timed_out_request(last_step)
+    }
+
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         self.recording.borrow().stacks(origins)
     }

@@ -23,6 +23,7 @@ mod seeds;
 mod stacks;
 mod stopping;
 mod time_use;
+pub(super) mod timeouts;
 mod upkeep;
 
 use std::cell::{Cell, RefCell};

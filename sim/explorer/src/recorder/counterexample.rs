@@ -88,6 +88,7 @@ impl ActiveExploration {
             if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
                 run.record(violation, window_start);
             }
+            interrupt::suspended(|| run.add_timeouts(violation));
         });
         violation.place_blame(self.global.db.dialect());
     }

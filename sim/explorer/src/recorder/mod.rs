@@ -10,6 +10,7 @@ mod observed;
 mod reorder;
 pub(crate) mod stacks;
 mod tables;
+mod timeouts;
 mod windows;
 
 use std::collections::BTreeSet;

@@ -21,6 +21,7 @@ use crate::explore::calls::{Exchange, RecordedCall};
 use crate::explore::client::Client;
 use crate::explore::playback::Transcript;
 use crate::explore::recording::effects::kind_of;
+use crate::explore::recording::timeouts::{self, Stimulus, Wait};
 use crate::explore::requests::sql_of;
 use crate::explore::run::{Behavior, Run, Source, WhenIdle};
 use crate::explore::stop::{ProgramLimits, Stop};
@@ -288,6 +289,44 @@ impl Histories {
     fn cut_off(&mut self, stop: &Stop) {
         let cutoff = stop.leftover(&self.client.name, &self.client.limits);
         self.cutoff.get_or_insert(cutoff);
+    }
+
+    /// Returns the last request that is known to have [timed out](timeouts) in the run that contains
+    /// the step `last`, up to that step.
+    pub(super) fn timed_out_request(&self, last: StepId) -> Option<RequestOrigin> {
+        let &(_, history, position) = self.steps.get(last)?;
+        let history = &self.histories[history];
+        let step = |at: usize| &self.steps[history.steps[at]].0;
+        let mut timer_due = None;
+        let steps = (0..=position).map(step).map(|step| {
+            let is_late = timer_due.is_some_and(|due: i64| due <= step.time);
+            timer_due = step.timer_due;
+            let stimulus = match step.input {
+                Input::Reply(session, _) if is_late => Stimulus::LateReply(session),
+                Input::Reply(session, _) => Stimulus::Reply(session),
+                Input::Timer => Stimulus::Timer,
+                _ => Stimulus::Other,
+            };
+            (stimulus, &step.behavior)
+        });
+        let react_in_time = |wait: Wait| {
+            let limits = &self.client.limits;
+            let mut run = self
+                .launch(&history.program, history.key, Denials::default())
+                .ok()?;
+            for step in (0..wait.timer).map(step) {
+                let input = (&step.input, step.exchange.as_ref());
+                let behavior = deliver(&mut run, input, step.time, limits).ok()?;
+                are_alike(&behavior, &step.behavior).then_some(())?;
+            }
+            let time = step(wait.timer - 1).time;
+            deliver(&mut run, (&step(wait.reply).input, None), time, limits).ok()
+        };
+        let wait = timeouts::find(&Vec::from_iter(steps), react_in_time)?;
+        Some(RequestOrigin {
+            step: history.steps[wait.request],
+            session: wait.session,
+        })
     }
 
     /// Returns the call stack of each of these requests, which is empty if it is unknown.

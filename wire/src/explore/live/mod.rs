@@ -151,6 +151,10 @@ impl LiveProgram for Shared {
         self.0.borrow_mut().forget();
     }
 
+    fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin> {
+        self.0.borrow().timed_out_request(last_step)
+    }
+
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         self.0.borrow().stacks(origins)
     }

@@ -1,7 +1,7 @@
 //! Repeats a recorded history with call stack logging, to find the source lines from which its
-//! requests were sent.
+//! requests were sent, or with an earlier reply, to find a request that has timed out.
 //!
-//! The run adds nothing to the recording, so it cannot change a result.
+//! Such a run adds nothing to the recording, so it cannot change a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use rowlock_model::call_stack::CallStack;
 use super::effects::kind_of;
 use super::pair::Driver;
 use super::seed_comparison::bind_symbols;
-use super::{NodeId, Recording, check_repetition, have_same_form};
+use super::timeouts::{self, Stimulus, Wait};
+use super::{Input, NodeId, Recording, check_repetition, have_same_form};
 use crate::explore::requests::{describe_request, sql_of};
 use crate::explore::run::Behavior;
 use crate::explore::stop::ProgramLimits;
@@ -38,6 +39,47 @@ fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
 }
 
 impl Recording {
+    /// Returns the last request that is known to have [timed out](timeouts) on the way to `last`.
+    pub(in crate::explore) fn timed_out_request(&self, last: NodeId) -> Option<RequestOrigin> {
+        let path = &self.path_to(last)[1..];
+        let input = |id: NodeId| self.nodes[id].parent.as_ref().map(|(_, input)| input);
+        let mut timer_due = None;
+        let steps = path.iter().map(|id| {
+            let time = self.nodes[*id].time;
+            let behavior = &self.recorded(*id).behavior;
+            let is_late = timer_due.is_some_and(|due: i64| due <= time);
+            let end = time + behavior.waking.micros();
+            timer_due = behavior.next_timer.map(|wait| end.saturating_add(wait));
+            let stimulus = match input(*id) {
+                Some(Input::Reply(session, _)) if is_late => Stimulus::LateReply(*session),
+                Some(Input::Reply(session, _)) => Stimulus::Reply(*session),
+                Some(input) if input.is_timer() => Stimulus::Timer,
+                _ => Stimulus::Other,
+            };
+            (stimulus, behavior)
+        });
+        let react_in_time = |wait: Wait| {
+            let mut run = self.start_apart(&self.program, path, 0)?;
+            let driver = self.driver();
+            let mut time = 0;
+            for &id in &path[..wait.timer] {
+                let behavior = driver
+                    .deliver(&mut run, input(id)?, self.nodes[id].time)
+                    .ok()?;
+                check_repetition(&mut run, &behavior, self.recorded(id)).ok()?;
+                time = self.nodes[id].time + behavior.waking.micros();
+            }
+            driver
+                .deliver(&mut run, input(path[wait.reply])?, time)
+                .ok()
+        };
+        let wait = timeouts::find(&Vec::from_iter(steps), react_in_time)?;
+        Some(RequestOrigin {
+            step: path[wait.request],
+            session: wait.session,
+        })
+    }
+
     /// Returns the call stack of each of these requests, which is empty if it is unknown.
     pub(in crate::explore) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         let mut logged = BTreeMap::new();
