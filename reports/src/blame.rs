@@ -283,6 +283,18 @@ fn is_only_queued(violation: &Violation, blame: &Blame) -> bool {
     pattern == Some(Pattern::LockQueue) && blame.check.event == blame.act.event
 }
 
+/// Returns whether a report must list the steps of a run even if it quotes the statements at fault.
+/// The earlier history matters if the run has a fault such as a crash, or has workers that never exit.
+pub(crate) fn needs_history(violation: &Violation) -> bool {
+    let mut facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
+    facts.any(|fact| {
+        matches!(
+            fact,
+            Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
+        )
+    }) || explain::is_of_workers(&Frame::from_events(&violation.schedule.events))
+}
+
 impl BlameView {
     /// Returns all pairs of statements that are at fault in a violation.
     pub fn all(violation: &Violation) -> Vec<BlameView> {
@@ -290,14 +302,11 @@ impl BlameView {
         violation.blame.iter().filter_map(view).collect()
     }
 
-    /// Like [`all`](Self::all), but returns nothing unless these statements explain the violation
-    /// well enough to replace the list of all steps in a report.
+    /// Like [`all`](Self::all), but returns nothing unless a report should begin with these statements.
     ///
-    /// They do not for a scenario file, which is short, and whose author thinks in terms of its
-    /// steps. They also do not if the run has a fault such as a crash, or has workers that never
-    /// exit, because the earlier history then matters. Finally, they do not if a statement waits
-    /// for a table lock, because two statements show neither the lock modes nor whether a lock is
-    /// held or only requested.
+    /// It should not for a scenario file, which is short, and whose author thinks in terms of its
+    /// steps. Nor should it if a statement waits for a table lock, because two statements show neither
+    /// the lock modes nor whether a lock is held or only requested.
     pub(crate) fn summary(violation: &Violation) -> Vec<BlameView> {
         let is_program = violation
             .blame
@@ -309,19 +318,11 @@ impl BlameView {
                 place(violation, statement).filter(is_located)
             })
             .any(|place| !is_script_step(place));
-        let mut facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
-        let has_fault = facts.any(|f| {
-            matches!(
-                f,
-                Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
-            )
-        });
-        let is_of_workers = explain::is_of_workers(&Frame::from_events(&violation.schedule.events));
         let has_table_wait = violation
             .trace
             .as_deref()
             .is_some_and(explain::has_table_wait);
-        if is_program && !has_fault && !is_of_workers && !has_table_wait {
+        if is_program && !has_table_wait {
             BlameView::all(violation)
         } else {
             Vec::new()

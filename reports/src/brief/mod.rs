@@ -26,7 +26,9 @@ use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, distinct_place, is_script_step, library_line, short_answers};
+use crate::blame::{
+    BlameView, distinct_place, is_script_step, library_line, needs_history, short_answers,
+};
 use crate::excerpt::Excerpt;
 use crate::explain::{Explanation, OldSnapshot, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
@@ -108,6 +110,7 @@ pub(crate) fn allowed_run(run: &Violation, options: &RenderOptions) -> String {
 /// Renders the run that shows a violation in at most `limit` lines, or in full in verbose mode. A
 /// short run in which every step is relevant, and which has no source lines to show, is drawn as a
 /// timeline. `rest` names the option or file with which the reader gets the full run, such as `-v`.
+/// If a run needs both an excerpt of the source and its steps, the excerpt is not counted.
 pub(crate) fn counterexample(
     violation: &Violation,
     limit: usize,
@@ -120,9 +123,26 @@ pub(crate) fn counterexample(
         return blamed + &terminal::counterexample(violation, options);
     }
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
-    if !blames.is_empty() {
-        return blamed_counterexample(violation, limit, rest, options);
+    if blames.is_empty() {
+        listed_counterexample(violation, limit, rest, options)
+    } else if needs_history(violation) {
+        let steps = listed_counterexample(violation, limit, rest, options);
+        format!(
+            "{}\n\n{steps}",
+            excerpt(violation, Vec::new(), options).trim_end()
+        )
+    } else {
+        blamed_counterexample(violation, limit, rest, options)
     }
+}
+
+/// Renders the explanation of a violation and the steps on which it depends, in at most `limit` lines.
+fn listed_counterexample(
+    violation: &Violation,
+    limit: usize,
+    rest: &str,
+    options: &RenderOptions,
+) -> String {
     let events = &violation.schedule.events;
     let notable = notable_steps(violation);
     let is_quiet = notable.len() == events.len();
@@ -207,6 +227,14 @@ fn blamed_counterexample(
     }
     let steps = pluralize(violation.schedule.events.len() as u64, "step");
     notes.push(format!("{rest} shows all {steps}"));
+    let out = excerpt(violation, notes, options);
+    let room = limit.saturating_sub(out.lines().count());
+    let output = shorten_output(output_lines(violation, options), room, violation, options);
+    out + &String::from_iter(output.into_iter().map(|line| line + "\n"))
+}
+
+/// Quotes the source of the statements that are at fault, with `notes` below it.
+fn excerpt(violation: &Violation, notes: Vec<String>, options: &RenderOptions) -> String {
     let excerpt = Excerpt {
         level: "error",
         site: &Site::of(violation),
@@ -214,10 +242,7 @@ fn blamed_counterexample(
         violation: Some(violation),
         notes,
     };
-    let out = excerpt.render(options);
-    let room = limit.saturating_sub(out.lines().count());
-    let output = shorten_output(output_lines(violation, options), room, violation, options);
-    out + &String::from_iter(output.into_iter().map(|line| line + "\n"))
+    excerpt.render(options)
 }
 
 /// Renders the sentences of the explanation and a list of all steps, each followed by an empty

@@ -417,6 +417,14 @@ impl<'a> Accesses<'a> {
         }
     }
 
+    /// Returns whether a read came too early to find the row that `write` updates or deletes, like a
+    /// poll before the arrival of a job.
+    pub(super) fn precedes_row(&self, read: &Read<'_>, write: &Write<'_>) -> bool {
+        let first = self.writes.iter().find(|other| other.chain == write.chain);
+        let insert = first.filter(|first| first.old.is_none() && write.old.is_some());
+        insert.is_some_and(|new| read.step < new.step || self.sees(read, new) == Some(false))
+    }
+
     /// Describes a write for a report, by its step, its kind (insert, update or delete), its table
     /// and the primary key of its row. Returns `None` if the table no longer exists.
     pub(super) fn change(&self, write: &Write<'_>) -> Option<Change> {

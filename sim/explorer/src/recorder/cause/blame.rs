@@ -228,7 +228,8 @@ impl StaleRead<'_> {
         };
         let columns = searched_columns(log, self.read, missed.table);
         let is_same_lookup = |step: &usize| {
-            let mut reads = log.reads.iter().filter(|read| read.step == *step);
+            let reads = log.reads.iter().filter(|read| read.step == *step);
+            let mut reads = reads.filter(|read| !log.precedes_row(read, missed));
             log.is_query(*step)
                 && reads.any(|read| log.sees(read, missed) == Some(false))
                 && log.reflects(*step, missed) != Some(false)

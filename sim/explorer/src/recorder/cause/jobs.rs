@@ -2,8 +2,9 @@
 //!
 //! The *rows* of a job are the rows that were inserted to add it, and those inserted by a
 //! transaction that changed the rows of this job and of no other. Its *history* consists of its
-//! arrival, the statements that returned, wrote or tried to write its rows, and the events that
-//! workers reported while they were handling it.
+//! arrival, the statements that returned, wrote or tried to write its rows, the commits and
+//! rollbacks of their transactions, the polls that passed over its rows while those transactions were
+//! open, and the events that workers reported while they were handling it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ use rowlock_model::{Outcome, Row};
 
 use super::accesses::{Accesses, Target};
 use super::{Evidence, PropertyInput, find_effects, process, start_of};
+use crate::state::history::Scan;
 
 /// The number of steps that a report shows from the beginning and from the end of a job's history
 /// if the history is too long to show in full.
@@ -117,13 +119,16 @@ fn returned<'a>(read: &[Image<'a>], rows: &[Row]) -> Vec<Image<'a>> {
     found
 }
 
-/// Returns the step in which a session ends the transaction that it has open after `step`.
-fn end_of_transaction(trace: &Trace, events: &[Event], step: usize) -> Option<usize> {
+/// Returns the step that ends the transaction which a session has open after `step`. That is `step`
+/// itself if there is no such transaction, and the length of the run if the transaction stays open.
+fn end_of_transaction(trace: &Trace, events: &[Event], step: usize) -> usize {
     let actor = &events[step].actor;
-    let (session, _) = trace.sessions.iter().find(|(_, name)| **name == **actor)?;
+    let Some((session, _)) = trace.sessions.iter().find(|(_, name)| **name == **actor) else {
+        return step;
+    };
     let mut later = trace.states.iter().skip(step + 1);
-    let open = later.position(|state| state.transactions.iter().all(|t| t.session != *session))?;
-    Some(step + open).filter(|end| *end > step && events[*end].actor == *actor)
+    let open = later.position(|state| state.transactions.iter().all(|t| t.session != *session));
+    open.map_or(events.len(), |steps| step + steps)
 }
 
 impl<'a> Jobs<'a> {
@@ -141,7 +146,8 @@ impl<'a> Jobs<'a> {
         for step in 0..events.len() {
             parts.entry(start_of(events, step)).or_default().push(step);
         }
-        let mut ends = Vec::new();
+        // These steps are added last, because they do not show that a worker has the job in hand.
+        let mut context = Vec::new();
         for (step, event) in events.iter().enumerate() {
             let parts = &parts[&start_of(events, step)];
             match event.action() {
@@ -151,20 +157,55 @@ impl<'a> Jobs<'a> {
                     jobs.steps.extend(job.map(|job| (step, job)));
                 }
                 None if parts.last() == Some(&step) => {
-                    let is_lasting = process(event) != ENQUEUE && jobs.has_written(parts);
-                    let end = is_lasting.then(|| end_of_transaction(trace, events, step));
+                    let end = end_of_transaction(trace, events, step);
                     for job in jobs.follow_statement(parts, step) {
                         jobs.steps.extend([(parts[0], job), (step, job)]);
-                        ends.extend(end.flatten().map(|end| (end, job)));
+                        let polls = jobs.polls_for(job, step, end);
+                        let is_notable = (step + 1..events.len()).contains(&end)
+                            && events[end].actor == event.actor
+                            && (process(event) != ENQUEUE || !polls.is_empty());
+                        let steps = polls.into_iter().chain(is_notable.then_some(end));
+                        context.extend(steps.map(|at| (at, job)));
                     }
                 }
                 _ => {}
             }
         }
-        jobs.steps.extend(ends);
+        jobs.steps.extend(context);
         jobs.steps.sort_unstable();
         jobs.steps.dedup();
         jobs
+    }
+
+    /// Returns the steps of other workers, between `step` and `end`, whose condition matches a row of
+    /// `job` as it was just before or after `step`. The transaction of `step` is open during that time,
+    /// so such a poll may skip the row because it is locked, or miss it because it is not committed.
+    fn polls_for(&self, job: Job, step: usize, end: usize) -> Vec<usize> {
+        let log = self.log;
+        let is_found_by = |scan: &Scan| {
+            let rows = self.owners.iter().filter(|(_, owner)| **owner == job);
+            let rows = rows.map(|(chain, _)| &log.history.chains[*chain]);
+            rows.filter(|row| row.table == scan.table).any(|row| {
+                let before = |at: usize| row.versions.iter().rfind(|v| (v.event as usize) < at);
+                let versions = [step, step + 1].into_iter().filter_map(before);
+                let mut images = versions.filter_map(|version| version.row.as_ref());
+                images.any(|image| scan.condition.evaluate(image).is_some())
+            })
+        };
+        let polls = log.reads.iter().filter(|read| {
+            (step + 1..end).contains(&read.step)
+                && ![ENQUEUE, process(&log.events[step])].contains(&process(&log.events[read.step]))
+                && matches!(read.target, Target::Scan(scan) if is_found_by(scan))
+        });
+        // During a long pause, the same poll can recur many times with another timestamp.
+        let key = |at: usize| (&log.events[at].actor, &log.events[at].outcome);
+        let mut distinct = Vec::new();
+        for poll in polls {
+            if distinct.iter().all(|at| key(*at) != key(poll.step)) {
+                distinct.push(poll.step);
+            }
+        }
+        distinct
     }
 
     fn has_written(&self, parts: &[usize]) -> bool {

@@ -133,7 +133,8 @@ pub(super) fn explain<'a>(
     let adds_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
     let has_jobs = log.events.iter().any(adds_job);
     if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
-        return double_claim(effects, log).unwrap_or_default();
+        let found = double_claim(effects, log).or_else(|| shared_poll(effects, log));
+        return found.unwrap_or_default();
     }
     let window_start = effects.evidence.window_start.as_ref();
     let opened = window_start.and_then(|start| in_window(start, effects, log));
@@ -488,8 +489,8 @@ fn weigh<'a>(
 /// wrote the job's row after a read that had missed the other worker's write to it, and both then
 /// reported an event that the property counted. The last such job is used.
 ///
-/// No other stale read is accepted as the cause, because every poll of a worker misses all later
-/// jobs and claims.
+/// Apart from a [shared poll](shared_poll), no other stale read is accepted as the cause, because
+/// every poll of a worker misses all later jobs and claims.
 fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
     let party = |step: usize| process(&log.events[step]);
     let precedes_effect = |step: usize| {
@@ -517,6 +518,54 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
             Link::Missed((read.step, read.transaction), missed),
             Link::Overwrote(missed, overwrite),
         ])
+    };
+    Some(describe(&log.writes.iter().rev().find_map(links)?, log))
+}
+
+/// Explains a violation in the live mode by two workers whose polls have read the same version of a
+/// job's row, and which have then reported the same event. One worker has changed the row since. The
+/// other has not, for example because its `DELETE` came too late to match.
+fn shared_poll<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
+    let events = log.events;
+    let party = |step: usize| process(&events[step]);
+    let last = *effects.steps.last()?;
+    let repeats = |step: &&usize| events[**step].statement == events[last].statement;
+    let first = *effects.steps.range(..last).rfind(repeats)?;
+    let links = |write: &'a Write<'a>| {
+        let poll = |effect: usize| {
+            let latest = log.reads.iter().rfind(|read| {
+                read.step < effect
+                    && party(read.step) == party(effect)
+                    && matches!(read.target, Target::Version { chain, .. } if chain == write.chain)
+                    && log.is_query(read.step)
+            });
+            latest.filter(|read| log.sees(read, write) == Some(false))
+        };
+        let polls = [poll(first)?, poll(last)?];
+        let winner = polls
+            .iter()
+            .find(|read| party(read.step) == party(write.step))?;
+        let loser = polls
+            .iter()
+            .find(|read| party(read.step) != party(write.step))?;
+        let insert = log.writes.iter().find(|other| other.chain == write.chain)?;
+        // A worker that has finished with the job before the other's poll has not raced with it. Nor
+        // has a worker whose claim was rolled back.
+        let has_raced = effects
+            .steps
+            .range(winner.step..)
+            .any(|at| party(*at) == party(loser.step))
+            && log.history.transactions[loser.transaction].status != TransactionStatus::RolledBack;
+        let attempt = log.reads.iter().find(|read| {
+            read.step > write.step
+                && party(read.step) == party(loser.step)
+                && is_unmatched(read.step, write, log)
+        });
+        let mut links = vec![Link::Missed((loser.step, loser.transaction), write)];
+        links.extend(attempt.map(|read| Link::Saw((read.step, read.transaction), write)));
+        // A failure may have released a lock that would have kept the two polls apart.
+        let has_failure = events[insert.step..].iter().any(faults::is_failure);
+        (party(insert.step) == ENQUEUE && has_raced && !has_failure).then_some(links)
     };
     Some(describe(&log.writes.iter().rev().find_map(links)?, log))
 }
@@ -555,6 +604,7 @@ fn earlier_queries(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> Vec<us
         read.step < step
             && log.events[read.step].actor == log.events[step].actor
             && log.sees(read, write) == Some(false)
+            && !log.precedes_row(read, write)
     });
     let steps = BTreeSet::from_iter(stale.map(|read| read.step)).into_iter();
     let queries = steps.filter(|at| log.is_query(*at) && log.reflects(*at, write) != Some(false));

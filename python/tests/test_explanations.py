@@ -1,0 +1,81 @@
+"""The explanations of violations that episodes find."""
+
+import platform
+import sys
+
+import pytest
+from test_locations import rowlock_run
+
+pytestmark = pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
+)
+
+PRELUDE = """\
+import asyncio, os, time, psycopg
+URL = os.environ["DATABASE_URL"]
+NEXT = "SELECT n FROM counter WHERE n > 0 LIMIT 1"
+def handle(job):
+    with open(os.environ["ROWLOCK_EVENT_FILE"], "w") as events:
+        events.write(f"job {job[0]} handled\\n")
+"""
+
+
+def report_of(directory, worker, *options):
+    """Returns the report of a failed check of a worker, on one line."""
+    (directory / "worker.py").write_text(PRELUDE + worker)
+    jobs = ["--enqueue=INSERT INTO counter VALUES ({n})", "--handled=job {n} handled"]
+    options = [*jobs, "--fixes=auto", "--budget=3000", *options]
+    finished = rowlock_run(directory, options, sys.executable, "worker.py")
+    print(finished.stdout, finished.stderr)
+    assert "found in episode" in finished.stdout
+    return " ".join(finished.stdout.split())
+
+
+def test_a_double_claim_has_a_check_an_act_and_advice(tmp_path):
+    worker = """\
+db = psycopg.connect(URL, autocommit=True)
+while True:
+    if job := db.execute(NEXT).fetchone():
+        db.execute("DELETE FROM counter WHERE n = %s", job)
+        handle(job)
+    time.sleep(1)
+"""
+    report = report_of(tmp_path, worker, "--only-series=1")
+    for part in ["check: SELECT n", "act: deletes 0 rows", "Check then act", "keep the checked"]:
+        assert part in report
+    assert "→ 0 rows" not in report
+
+
+def test_a_repetition_shows_the_rollback_and_the_poll_that_skipped_the_job(tmp_path):
+    worker = """\
+db = psycopg.connect(URL)
+while True:
+    if job := db.execute(NEXT + " FOR UPDATE SKIP LOCKED").fetchone():
+        handle(job)
+        time.sleep(90)
+    db.rollback()
+    time.sleep(60)
+"""
+    report = report_of(tmp_path, worker, "--only-series=1")
+    assert "ROLLBACK" in report and "→ 0 rows" in report
+    assert "check:" not in report
+
+
+def test_a_claim_that_has_timed_out_is_named(tmp_path):
+    worker = """\
+async def claim(db):
+    cursor = await db.execute("DELETE FROM counter WHERE n > 0 RETURNING n")
+    return await cursor.fetchall()
+async def main():
+    db = await psycopg.AsyncConnection.connect(URL, autocommit=True)
+    while True:
+        task = asyncio.create_task(claim(db))
+        done, _ = await asyncio.wait([task], timeout=5)
+        for job in await task:
+            if done:
+                handle(job)
+        await asyncio.sleep(3000)
+asyncio.run(main())
+"""
+    report = report_of(tmp_path, worker, "--only-series=2", "--count=1")
+    assert "(worker.py:8) probably timed out or was canceled" in report
