@@ -144,6 +144,14 @@ def test_a_value_that_the_stack_logger_changes(tmp_path):
     assert run(tmp_path, sys.executable, program.name) == expected_lines(program, "12")
 
 
+def test_a_random_number_whose_length_the_stack_logger_changes(tmp_path):
+    statement = '"SELECT %d" % (999 if "ROWLOCK_STACK_LOGGER" in os.environ else 1000)'
+    program = tmp_path / "program.py"
+    source = PYTHON.replace("sys.departs and ", "True or ")
+    program.write_text(source.replace('"SELECT 9"', statement))
+    assert run(tmp_path, sys.executable, program.name) == expected_lines(program, "12")
+
+
 @pytest.mark.parametrize(
     ("module", "is_installed"),
     [("helper", True), pytest.param("peewee", False, marks=pytest.mark.long)],

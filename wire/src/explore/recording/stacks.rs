@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_model::call_stack::CallStack;
 
@@ -21,21 +22,20 @@ use crate::explore::tokens::Tokens;
 /// The call stack of each database request in a step, with the number of the session that sent it.
 type StepStacks = Vec<(usize, CallStack)>;
 
-/// Returns whether two behaviors send the same statements on the same sessions, apart from values
-/// that do not change the length of a request. Both must send at least one request, close the same
-/// sessions and have the same exit.
+/// Returns whether two behaviors send the same statements on the same sessions, apart from numbers,
+/// or from values that do not change the length of a request. Both must send at least one request,
+/// close the same sessions and have the same exit.
 fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
-    let shape = |behavior: &Behavior| {
-        let requests = behavior.requests.iter().map(|(session, request)| {
-            (
-                *session,
-                kind_of(request, behavior.dialect),
-                describe_request(&request.masked()).len(),
-            )
-        });
-        Vec::from_iter(requests)
+    let are_alike = |(ours, theirs): (&(usize, ClientRequest), &(usize, ClientRequest))| {
+        let [x, y] = [ours, theirs].map(|(_, request)| describe_request(&request.masked()));
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        ours.0 == theirs.0
+            && kind_of(&ours.1, a.dialect) == kind_of(&theirs.1, b.dialect)
+            && (x.len() == y.len() || without_digits(&x) == without_digits(&y))
     };
-    !a.requests.is_empty() && shape(a) == shape(b) && (&a.closed, &a.exit) == (&b.closed, &b.exit)
+    !a.requests.is_empty()
+        && (a.requests.len(), &a.closed, &a.exit) == (b.requests.len(), &b.closed, &b.exit)
+        && a.requests.iter().zip(&b.requests).all(are_alike)
 }
 
 impl Recording {
@@ -83,15 +83,16 @@ impl Recording {
     /// Returns the call stack of each of these requests, which is empty if it is unknown.
     pub(in crate::explore) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         let mut logged = BTreeMap::new();
+        let mut tried = BTreeSet::new();
         let nodes = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
         // Start with the deepest nodes, which have the highest IDs. The run to a node also collects
         // the stacks of its ancestors.
         for &node in nodes.iter().rev() {
-            if !logged.contains_key(&node) {
+            if !tried.contains(&node) {
                 let path = &self.path_to(node)[1..];
-                let mut steps = self.log_stacks(path).unwrap_or_default().into_iter();
-                for id in path {
-                    let stacks = steps.next().unwrap_or_default();
+                tried.extend(path.iter().copied());
+                // If this run fails, that of another instance can still locate the shared steps.
+                for (id, stacks) in path.iter().zip(self.log_stacks(path).unwrap_or_default()) {
                     logged.entry(*id).or_insert(stacks);
                 }
             }
