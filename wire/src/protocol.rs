@@ -34,6 +34,8 @@ pub struct Pings {
     are_requests: bool,
     /// Whether any connection has answered a ping by itself. All clones share this flag.
     has_assumed_session: Arc<AtomicBool>,
+    /// Whether the server has ended a session of the client in some run. All clones share this flag.
+    has_lost_session: Arc<AtomicBool>,
 }
 
 impl Pings {
@@ -53,9 +55,18 @@ impl Pings {
         self.are_requests
     }
 
-    /// Returns whether a connection has answered a ping without asking the server.
-    pub(crate) fn has_assumed_session(&self) -> bool {
-        self.has_assumed_session.load(Ordering::Relaxed)
+    /// Records that the server has ended a session that the client had not closed.
+    pub(crate) fn note_lost_session(&self) {
+        self.has_lost_session.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_lost_session(&self) -> bool {
+        self.has_lost_session.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a ping may have succeeded although its session had ended.
+    pub(crate) fn may_be_wrong(&self) -> bool {
+        self.has_lost_session() && self.has_assumed_session.load(Ordering::Relaxed)
     }
 }
 

@@ -111,7 +111,7 @@ impl ExternalProgram for SharedRecording {
     }
 
     fn note_lost_session(&self) {
-        self.recording.borrow_mut().has_lost_session = true;
+        self.recording.borrow().pings().note_lost_session();
     }
 
     fn limit_runs(&self, limit: u64) -> u64 {
@@ -179,7 +179,7 @@ impl ExternalProgram for SharedRecording {
                 "gave a server error or no response in some runs, which did not count as a \
                  violation",
             ),
-            (recording.has_lost_session, UNNOTICED_LOSS),
+            (recording.pings().has_lost_session(), UNNOTICED_LOSS),
             (
                 !rowlock_program::has_exact_idle_detection(),
                 "was assumed to be waiting whenever it had sent nothing for a moment, which may \

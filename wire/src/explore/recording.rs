@@ -54,7 +54,7 @@ use super::supervision::Denials;
 use super::symbols::{Side, Symbol, generalize, unify};
 use super::tokens::{SECOND, Token, Tokens};
 use super::virtual_clock::{LEADS, VirtualClock};
-use crate::Greeting;
+use crate::{Greeting, Pings};
 
 /// The number of pairs of runs that are kept waiting for their next input. If the search continues
 /// from the node of such a pair, the program need not be restarted.
@@ -263,8 +263,6 @@ pub(super) struct Recording {
     /// Whether some run was not continued because the program failed or canceled its statement
     /// after a slow reply.
     pub(super) has_timed_out: bool,
-    /// Whether the server has ended a session of the running program in some run.
-    pub(super) has_lost_session: bool,
     /// Whether some run was not continued because of [`ProgramLimits::wakeups`].
     pub(super) has_later_wakeups: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
@@ -296,9 +294,8 @@ pub(super) struct SharedRecording {
 }
 
 impl Recording {
-    /// Returns whether a ping of the program may have succeeded although its session had ended.
-    pub(super) fn may_have_wrong_ping(&self) -> bool {
-        self.has_lost_session && self.greeting.pings.has_assumed_session()
+    pub(super) fn pings(&self) -> &Pings {
+        &self.greeting.pings
     }
 
     pub(super) fn new(
@@ -328,7 +325,6 @@ impl Recording {
             runs_max: u64::MAX,
             refusals: 0,
             has_timed_out: false,
-            has_lost_session: false,
             has_later_wakeups: false,
             cutoff: None,
             command_error: None,

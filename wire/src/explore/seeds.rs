@@ -181,7 +181,7 @@ impl Seeds {
     /// had ended. That can happen without an injected fault, for example after an idle timeout.
     pub fn may_have_wrong_ping(&self) -> bool {
         let mut programs = self.programs.values();
-        programs.any(|p| p.recording.borrow().may_have_wrong_ping())
+        programs.any(|p| p.recording.borrow().pings().may_be_wrong())
     }
 
     /// Makes the pings of the programs requests in the following searches, so that they can fail.

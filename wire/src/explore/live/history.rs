@@ -99,8 +99,6 @@ pub(super) struct Histories {
     /// Whether the program is known to exit when its work is done: some run has exited successfully
     /// without a preceding timeout or lost connection.
     pub(super) ends_by_itself: bool,
-    /// Whether the server has ended a session of the running program in some run.
-    pub(super) has_lost_session: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
     pub(super) denials: Denials,
@@ -149,7 +147,6 @@ impl Histories {
             steps: Vec::new(),
             runs: 0,
             ends_by_itself: false,
-            has_lost_session: false,
             cutoff: None,
             denials: Denials::default(),
         }

@@ -99,8 +99,7 @@ impl Runs {
     /// Returns whether a [ping](Pings) of the worker may have succeeded although its session had ended.
     /// The series must then be repeated with [`Client::may_lose_sessions`].
     pub fn may_have_wrong_ping(&self) -> bool {
-        let histories = self.0.0.borrow();
-        histories.has_lost_session && histories.greeting.pings.has_assumed_session()
+        self.0.0.borrow().greeting.pings.may_be_wrong()
     }
 
     /// Returns the requests and replies of a run from its start up to the step with this number, or
@@ -138,13 +137,13 @@ impl LiveProgram for Shared {
         let notes = [
             denials.note(name),
             denials.note_on_files(name),
-            (histories.has_lost_session && !has_violation).then(loss),
+            (histories.greeting.pings.has_lost_session() && !has_violation).then(loss),
         ];
         notes.into_iter().flatten().collect()
     }
 
     fn note_lost_session(&self) {
-        self.0.borrow_mut().has_lost_session = true;
+        self.0.borrow().greeting.pings.note_lost_session();
     }
 
     fn forget(&self) {
