@@ -120,7 +120,7 @@ impl State {
 
     /// Answers a `read` if it is from a random device.
     pub(super) fn read_device(&mut self, call: &Call) -> nix::Result<Answer> {
-        let path = fs::read_link(format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
+        let path = fs::read_link(call.file_link());
         match path.as_ref().ok().and_then(|path| path.to_str()) {
             Some("/dev/urandom" | "/dev/random") => {
                 self.fill_random(call.tid, call.args[1], call.args[2])

@@ -264,7 +264,7 @@ impl State {
                 Err(Errno::ECONNREFUSED)
             };
         }
-        let is_udp = sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
+        let is_udp = sys::is_udp_socket(&call.file_link());
         let is_connection = !is_udp && to.port() != DNS_PORT;
         if is_connection
             && is_local(&to)

@@ -39,7 +39,7 @@ impl State {
         // A server may read back the port that it got and bind it again, for another address or in
         // another worker process. That port must not be replaced.
         let stays = [0, listening.port].contains(&asked)
-            || sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32))
+            || sys::is_udp_socket(&call.file_link())
             || listeners::own_port(&self.live(), asked);
         if stays {
             return None;

@@ -66,12 +66,6 @@ impl ScheduledFile {
     }
 }
 
-/// Returns the link in `/proc` for the descriptor that a call uses.
-fn descriptor_link(call: &Call) -> String {
-    let at = if call.number == libc::SYS_mmap { 4 } else { 0 };
-    format!("/proc/{}/fd/{}", call.tid, call.args[at] as i32)
-}
-
 /// Returns the number of the page that a call of `pread` or `pwrite` transfers, if it is for one whole page.
 /// See "Database File Format" in the SQLite manual.
 fn page_number(call: &Call, part: Part) -> Option<u32> {
@@ -83,7 +77,7 @@ fn page_number(call: &Call, part: Part) -> Option<u32> {
         Part::Database => u32::try_from(offset / length + 1).ok(),
         Part::Log => {
             let mut number = [0; 4];
-            let log = File::open(descriptor_link(call)).ok()?;
+            let log = File::open(call.file_link()).ok()?;
             log.read_exact_at(&mut number, offset.checked_sub(FRAME_HEADER_BYTES)?)
                 .ok()?;
             Some(u32::from_be_bytes(number))
@@ -95,7 +89,7 @@ fn page_number(call: &Call, part: Part) -> Option<u32> {
 /// Returns the header of the `-shm` file that a call locks. It consists of zeros while the file is new.
 fn index_header(call: &Call) -> IndexHeader {
     let mut header = [0; _];
-    let _ = File::open(descriptor_link(call)).and_then(|file| file.read_at(&mut header, 0));
+    let _ = File::open(call.file_link()).and_then(|file| file.read_at(&mut header, 0));
     header
 }
 
@@ -147,7 +141,7 @@ impl State {
             return Ok(None);
         };
         let descriptor = call.args[0] as i32;
-        let part = LazyCell::new(|| file.part(&fs::read_link(descriptor_link(call)).ok()?));
+        let part = LazyCell::new(|| file.part(&fs::read_link(call.file_link()).ok()?));
         let sleep = |at: usize| {
             call.memory()
                 .read_time(call.args[at], TIMESPEC)
@@ -203,7 +197,7 @@ impl State {
         file: &ScheduledFile,
         caller: Caller,
     ) -> nix::Result<Option<Answer>> {
-        let Ok(path) = fs::read_link(descriptor_link(call)) else {
+        let Ok(path) = fs::read_link(call.file_link()) else {
             return Ok(None);
         };
         let descriptor = call.args[0] as i32;
@@ -270,7 +264,7 @@ impl State {
     fn writes_event(&self, call: &Call) -> bool {
         let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let pipe = self.config.event_pipe.as_deref().and_then(identity);
-        pipe.is_some() && pipe == identity(descriptor_link(call).as_ref())
+        pipe.is_some() && pipe == identity(call.file_link().as_ref())
     }
 
     /// Returns whether a `connect` may lead to an external service, such as a mail server. That is

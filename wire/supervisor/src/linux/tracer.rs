@@ -69,9 +69,21 @@ impl Call {
         }
     }
 
+    /// Returns the link in `/proc` to the open file on which the call operates. The descriptor of that
+    /// file must be the first argument, unless the call is `mmap`.
+    pub(super) fn file_link(&self) -> String {
+        let at = if self.number == libc::SYS_mmap { 4 } else { 0 };
+        descriptor_link(self.tid, self.args[at] as i32)
+    }
+
     pub(super) fn memory(&self) -> Memory {
         Memory(self.tid)
     }
+}
+
+/// Returns the link in `/proc` to the file that a process has open under this descriptor.
+pub(super) fn descriptor_link(pid: Pid, descriptor: i32) -> String {
+    format!("/proc/{pid}/fd/{descriptor}")
 }
 
 /// The handling of an intercepted system call.

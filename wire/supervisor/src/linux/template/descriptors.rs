@@ -16,7 +16,7 @@ use crate::platform::errno;
 use crate::platform::injection::Injector;
 use crate::platform::listeners::numbered_entries;
 use crate::platform::memory::Memory;
-use crate::platform::tracer::Call;
+use crate::platform::tracer::{Call, descriptor_link};
 
 /// The devices that keep no state for an open file.
 const STATELESS_DEVICES: [&str; 4] = ["/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"];
@@ -25,12 +25,8 @@ const STATELESS_DEVICES: [&str; 4] = ["/dev/null", "/dev/zero", "/dev/random", "
 /// with padding between them on some processors.
 const EVENT_BYTES: usize = size_of::<libc::epoll_event>();
 
-pub(super) fn link(pid: Pid, descriptor: RawFd) -> String {
-    format!("/proc/{pid}/fd/{descriptor}")
-}
-
 fn inode(pid: Pid, descriptor: RawFd) -> Option<u64> {
-    Some(fs::metadata(link(pid, descriptor)).ok()?.ino())
+    Some(fs::metadata(descriptor_link(pid, descriptor)).ok()?.ino())
 }
 
 /// Reads the two descriptors that `pipe2` or `socketpair` has written to `address`.
@@ -101,8 +97,8 @@ impl OpenFile {
         Ok(OpenFile {
             descriptors: vec![(descriptor, flags & libc::O_CLOEXEC)],
             flags: flags & !libc::O_CLOEXEC,
-            name: fs::read_link(link(pid, descriptor)).map_err(errno)?,
-            metadata: fs::metadata(link(pid, descriptor)).map_err(errno)?,
+            name: fs::read_link(descriptor_link(pid, descriptor)).map_err(errno)?,
+            metadata: fs::metadata(descriptor_link(pid, descriptor)).map_err(errno)?,
             details,
         })
     }

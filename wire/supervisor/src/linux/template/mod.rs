@@ -130,7 +130,7 @@ fn rules_out_sharing(call: &Call) -> bool {
 /// Returns whether a call has an effect that the copies would lack: it creates a POSIX timer, or
 /// makes a TCP connection through an IPv6 socket.
 fn is_lost_in_copies(call: &Call) -> bool {
-    let is_udp = || sys::is_udp_socket(&descriptors::link(call.tid, call.args[0] as i32));
+    let is_udp = || sys::is_udp_socket(&call.file_link());
     match call.number {
         libc::SYS_timer_create => true,
         libc::SYS_connect => matches!(destination(call), Ok(Some(Address::Ip(_)))) && !is_udp(),
