@@ -113,6 +113,9 @@ pub(crate) struct Connection {
     /// client for now. The client finds out when it sends its next request.
     pub(crate) withholds_termination: bool,
     pub(crate) held: Option<Request>,
+    /// Whether the client has sent a cancel request for this connection that the proxy has not passed on.
+    /// See `Execution::holds_cancellations`.
+    pub(crate) has_held_cancellation: bool,
     /// The requests to send after `held`. This queue is used while Rowlock tries a fix for a race,
     /// because a fix can add statements, such as `BEGIN`, around those of the client.
     pub(crate) queued: VecDeque<Request>,
@@ -457,7 +460,10 @@ impl Connection {
     /// Queues a message for the client, and adds it to the result of the running request.
     pub(crate) fn accept(&mut self, received: &Message) {
         let Message { kind, body } = received;
+        let cancels_itself = self.running.iter().any(|r| r.request.cancels_itself);
         match *kind {
+            // These messages answer the statement with which the proxy cancels the request.
+            b'1' | b'2' | b'3' | message::ROW_DESCRIPTION if cancels_itself => return,
             message::NOTIFICATION => self.output.extend(frame(*kind, body)),
             _ if self.running.as_ref().is_some_and(|r| r.request.is_added) => {}
             // Report the session as idle during a transaction that Rowlock has added to try a fix.
@@ -530,6 +536,8 @@ impl Connection {
                 }
                 self.skips = false;
                 self.is_in_pipeline = false;
+                // The cancellation has come too late, unless the client has sent further requests.
+                self.has_held_cancellation &= !self.frontend.buffer.is_empty();
                 running.result.status = self.status;
                 running.is_complete = true;
             }

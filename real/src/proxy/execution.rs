@@ -269,6 +269,8 @@ pub(crate) struct Execution<'a> {
     /// Whether the events that programs report, such as calls to services, are held back from the
     /// checks of the properties until the caller releases them.
     pub(crate) holds_reports: bool,
+    /// Whether the cancel requests of programs have no effect until the caller releases them.
+    pub(crate) holds_cancellations: bool,
     /// Whether HTTP servers get no request unless the caller sends it.
     pub(crate) holds_requests: bool,
     /// For each event that is a statement of a program, the information needed to find the call
@@ -325,6 +327,7 @@ impl<'a> Execution<'a> {
             events: Vec::new(),
             origins: Vec::new(),
             holds_reports: false,
+            holds_cancellations: false,
             holds_requests: false,
             observations: Vec::new(),
             gate_keepers: Vec::new(),

@@ -612,10 +612,13 @@ impl Execution<'_> {
             }
             Incoming::Cancel(key) => {
                 connection.abandon();
-                let connections = self.connections_of(process).map(|at| &self.connections[at]);
-                let mut busy = connections.filter(|c| c.is_busy());
-                if let Some(pid) = busy.find(|c| backend_key(c) == key).map(Connection::pid) {
-                    self.query(&format!("SELECT pg_cancel_backend({pid})"))?;
+                let mut own = self.connections_of(process);
+                if let Some(target) = own.find(|at| backend_key(&self.connections[*at]) == key) {
+                    let canceled = &mut self.connections[target];
+                    canceled.has_held_cancellation = canceled.held.is_some() || canceled.is_busy();
+                    if !self.holds_cancellations {
+                        self.release_cancellation(target)?;
+                    }
                 }
                 self.feed(process, Input::Close(peer), true)?;
             }
@@ -628,6 +631,17 @@ impl Execution<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Passes on the cancel request that the client has sent for the connection `at`, if there is one. It
+    /// has no effect unless a statement is running there.
+    pub(crate) fn release_cancellation(&mut self, at: usize) -> Result<(), Halt> {
+        let connection = &mut self.connections[at];
+        if std::mem::take(&mut connection.has_held_cancellation) && connection.is_busy() {
+            let pid = connection.pid();
+            self.query(&format!("SELECT pg_cancel_backend({pid})"))?;
+        }
+        Ok(())
     }
 
     /// Connects a client to the server, and queues the server's greeting for it.

@@ -93,6 +93,31 @@ pub(crate) struct Request {
     /// Whether the request comes from the candidate fix that this run tries, and not from the
     /// client.
     pub(crate) is_added: bool,
+    /// Whether the proxy has made the request [cancel itself](Self::cancel_at_start).
+    pub(crate) cancels_itself: bool,
+}
+
+impl Request {
+    /// Makes PostgreSQL cancel the request before its statement has any effect. A signal from another
+    /// session could not be timed to hit a short statement, so the session signals itself.
+    pub(crate) fn cancel_at_start(&mut self) {
+        let sql = c_string("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(10)");
+        let name = c_string("rowlock cancel");
+        self.cancels_itself = true;
+        self.bytes = if self.end == RequestEnd::Query {
+            frame(b'Q', &sql)
+        } else {
+            // After the error, the server skips the client's messages up to their `Sync`.
+            let messages = [
+                frame(b'C', &[b"S", &name[..]].concat()),
+                frame(b'P', &[&name[..], &sql, &[0; 2]].concat()),
+                frame(b'B', &[&[0], &name[..], &[0; 6]].concat()),
+                frame(b'E', &[0; 5]),
+                std::mem::take(&mut self.bytes),
+            ];
+            messages.concat()
+        };
+    }
 }
 
 #[derive(Debug, Default)]

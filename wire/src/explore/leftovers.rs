@@ -49,6 +49,14 @@ fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
     if any(|behavior| behavior.has_late_timer) || recording.time.has_skipped_ticks.get() {
         all.push(clause("periodic timers skip ticks"));
     }
+    if recording.has_killed_query {
+        all.push(clause("runs end at KILL QUERY"));
+    }
+    if any(|behavior| !behavior.canceled.is_empty()) {
+        all.push(clause(
+            "statements canceled only at their start or in a wait",
+        ));
+    }
     if recording.time.has_several_silent_timers.get() {
         all.push(clause("no slow replies between idle timers"));
     }
@@ -112,8 +120,7 @@ fn unexplored_times(recording: &Recording) -> Vec<Leftover> {
         (
             recording.has_timed_out,
             LeftoverKind::AfterTimeout,
-            "fails or cancels a statement after a timeout in some runs; what follows that was not \
-             explored",
+            "fails after a timeout in some runs; what follows that was not explored",
         ),
     ];
     let applicable = candidates.into_iter().filter(|(applies, ..)| *applies);

@@ -9,9 +9,10 @@ mod calls;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::select_all;
+use futures_util::future::{AbortHandle, Either, abortable, select, select_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
@@ -25,7 +26,7 @@ use rowlock_oracle::Answer;
 use self::calls::Calls;
 use super::clock::start_of_second;
 use super::recording::{Input, Recording, Step};
-use super::requests::listens;
+use super::requests::{listens, results};
 use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
 use super::{http, waiting};
@@ -63,6 +64,8 @@ pub(super) async fn act(
     let mut idle = BTreeMap::from([(0, rewritten(worker.session(), rewriter.as_ref()))]);
     let host = &worker.host;
     let mut in_flight = FuturesUnordered::new();
+    // For each session, the handle that cancels its latest request.
+    let mut cancelers = BTreeMap::<usize, AbortHandle>::new();
     let mut bindings = Bindings::default();
     let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
@@ -71,6 +74,10 @@ pub(super) async fn act(
     let mut printed = String::new();
     let mut errors = Vec::new();
     let mut has_timed_out = false;
+    // Whether a timer has fired, or has become due, since the program last had no request outstanding.
+    let mut has_waited = false;
+    // Whether the program has canceled a statement after such a wait, however short that was.
+    let mut has_given_up = false;
     let mut has_lost_session = false;
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
@@ -87,6 +94,10 @@ pub(super) async fn act(
         host.note_recorded_step(node);
         host.set_repeating(step.is_repeated);
         bind_symbols(&step, &mut bindings, host).await;
+        if has_waited && !step.behavior.canceled.is_empty() {
+            has_given_up = true;
+            has_timed_out = true;
+        }
         // Any program can be made to fail by a long enough delay. Such a failure is like a crash,
         // and is explored only if the user has set `may_fail`.
         if step.behavior.has_failed() && has_timed_out && !may_fail {
@@ -125,6 +136,7 @@ pub(super) async fn act(
             }
             return Ended(exit.failure().filter(|_| !may_fail));
         }
+        has_waited &= !in_flight.is_empty();
         if !calls.add(&step.behavior.calls, &bindings, recording, host) {
             return waiting::cut_off(host).await;
         }
@@ -136,7 +148,19 @@ pub(super) async fn act(
                 session: *at,
             };
             let session = idle.remove(at);
-            in_flight.push(send(host, origin, session, request, rewriter.as_ref()));
+            let (canceled, canceler) = abortable(pending::<()>());
+            cancelers.insert(*at, canceler);
+            in_flight.push(send(
+                host,
+                origin,
+                session,
+                request,
+                rewriter.as_ref(),
+                canceled.map(drop),
+            ));
+        }
+        for at in &step.behavior.canceled {
+            cancelers[at].abort();
         }
         if let Some((input, arrival)) = postponed.take() {
             time = arrival;
@@ -171,6 +195,7 @@ pub(super) async fn act(
         time = now;
         if let Some(wait) = step.behavior.next_timer.filter(|_| awaits_reply) {
             host.observe_coarse_time();
+            has_waited |= now - since >= wait;
             has_timed_out |= now - since >= wait.max(SHORTEST_TIMEOUT);
         }
         let mut input = match arrival {
@@ -180,11 +205,17 @@ pub(super) async fn act(
                 has_lost_session |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 if let Some(error) = error {
                     may_fail |= rewriter.as_ref().is_some_and(|r| r.excuses(error));
-                    has_timed_out =
-                        matches!(error.class, ErrorClass::Contention | ErrorClass::Cancelled) && {
-                            host.observe_coarse_time();
-                            now > since || now - start >= SHORTEST_TIMEOUT
-                        };
+                    // These two errors are the expected results of the program's own cancellation.
+                    has_given_up &= matches!(
+                        error.class,
+                        ErrorClass::Cancelled | ErrorClass::TransactionAborted
+                    );
+                    has_timed_out = has_given_up
+                        || matches!(error.class, ErrorClass::Contention | ErrorClass::Cancelled)
+                            && {
+                                host.observe_coarse_time();
+                                now > since || now - start >= SHORTEST_TIMEOUT
+                            };
                     errors.push(Arc::clone(&error.message));
                 }
                 Input::Reply(at, symbolic(&reply))
@@ -224,13 +255,15 @@ pub(super) async fn report(host: &SimHost, line: Arc<str>) {
     host.emit(REPORT_STEP, &[Value::Text(line)]);
 }
 
-/// Sends a request on the session of `origin`, which is opened first if necessary.
+/// Sends a request on the session of `origin`, which is opened first if necessary. Once `canceled`
+/// completes, the server may abort the request.
 pub(super) async fn send(
     host: &SimHost,
     origin: RequestOrigin,
     session: Option<SimSession>,
     request: ClientRequest,
     rewriter: Option<&Arc<dyn Rewriter>>,
+    canceled: impl Future<Output = ()>,
 ) -> (usize, SimSession, Arc<ClientReply>) {
     let mut session = match session {
         Some(session) => session,
@@ -241,7 +274,31 @@ pub(super) async fn send(
             rewritten(session, rewriter)
         }
     };
-    let reply = session.send(request, origin).await;
+    let cancellation = session.cancellation();
+    let is_canceled = Cell::new(false);
+    let cancel = async {
+        canceled.await;
+        is_canceled.set(true);
+        cancellation.await;
+    };
+    let mut reply = match select(pin!(session.send(request, origin)), pin!(cancel)).await {
+        Either::Left((reply, _)) => reply,
+        Either::Right(_) => unreachable!("a cancellation gets no response"),
+    };
+    // The explorer aborts a running statement by running a failing one in its place. The program must not
+    // get the description of that one.
+    if is_canceled.get()
+        && reply
+            .response
+            .error()
+            .is_some_and(|e| e.class == ErrorClass::Cancelled)
+    {
+        let completed = results(&reply.response).len();
+        Arc::make_mut(&mut reply)
+            .report
+            .descriptions
+            .truncate(completed);
+    }
     (origin.session, session, reply)
 }
 

@@ -260,9 +260,10 @@ pub(super) struct Recording {
     pub(super) runs_max: u64,
     /// How often the recording could not be extended because of `runs_max`.
     pub(super) refusals: u64,
-    /// Whether some run was not continued because the program failed or canceled its statement
-    /// after a slow reply.
+    /// Whether some run was not continued because the program failed after a slow reply.
     pub(super) has_timed_out: bool,
+    /// Whether some run was not continued because the program sent MySQL's `KILL` after a slow reply.
+    pub(super) has_killed_query: bool,
     /// Whether some run was not continued because of [`ProgramLimits::wakeups`].
     pub(super) has_later_wakeups: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
@@ -325,6 +326,7 @@ impl Recording {
             runs_max: u64::MAX,
             refusals: 0,
             has_timed_out: false,
+            has_killed_query: false,
             has_later_wakeups: false,
             cutoff: None,
             command_error: None,
@@ -477,13 +479,13 @@ impl Recording {
             };
         };
         let id = self.nodes.len();
-        // If the program cancels a statement after time has passed, its own timeout has fired. That
-        // is the result of an injected delay, so it only adds a note, and does not make the search
+        // If the program sends `KILL` after time has passed, its own timeout has fired. That is the
+        // result of an injected delay, so it restricts the scope, and does not make the search
         // incomplete.
         let is_timeout = matches!(recorded, Err(Stop::Cancels))
             && self.has_virtual_time()
             && (input.is_timer() || time > time_before);
-        self.has_timed_out |= is_timeout;
+        self.has_killed_query |= is_timeout;
         let step = (!is_timeout).then(|| self.accept(node, &input, recorded));
         let step = step.flatten();
         let depends_on_time = self.has_virtual_time()
@@ -791,6 +793,7 @@ fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
         (
             requests.collect::<Vec<_>>(),
             behavior.closed.clone(),
+            behavior.canceled.clone(),
             behavior
                 .events
                 .iter()
@@ -920,6 +923,10 @@ fn describe(behavior: &Behavior) -> String {
         .closed
         .iter()
         .map(|session| format!("closed connection {}", session + 1));
+    let canceled = behavior
+        .canceled
+        .iter()
+        .map(|session| format!("canceled the statement on connection {}", session + 1));
     let exit = behavior.exit.iter().map(|exit| match exit.failure() {
         None => "exited".to_owned(),
         Some(reason) => format!("failed ({reason})"),
@@ -939,6 +946,7 @@ fn describe(behavior: &Behavior) -> String {
         .iter()
         .map(|call| format!("called `{}`", call.description()));
     let parts = slept.into_iter().chain(reported).chain(called).chain(sent);
+    let parts = parts.chain(canceled);
     let parts: Vec<String> = parts.chain(responses).chain(closed).chain(exit).collect();
     if parts.is_empty() {
         "kept waiting".to_owned()

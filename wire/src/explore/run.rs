@@ -56,6 +56,9 @@ pub(super) struct Behavior {
     pub(super) stacks: Vec<(usize, CallStack)>,
     /// The new calls to HTTP services.
     pub(super) calls: Vec<RecordedCall>,
+    /// The sessions whose outstanding request the program has asked the server to cancel, in
+    /// ascending order.
+    pub(super) canceled: Vec<usize>,
     /// The sessions that were closed, other than by exiting.
     pub(super) closed: Vec<usize>,
     /// How the program ended, once all its requests have been answered.
@@ -118,6 +121,7 @@ impl Behavior {
             requests: Vec::new(),
             stacks: Vec::new(),
             calls: Vec::new(),
+            canceled: Vec::new(),
             closed: Vec::new(),
             exit: None,
             responses: Vec::new(),
@@ -160,6 +164,12 @@ struct Link {
     /// A request that has not been reported in a [`Behavior`] yet.
     new_request: Option<ClientRequest>,
     awaits_reply: bool,
+    /// Whether the program has canceled the outstanding request, and that has not been reported in a
+    /// [`Behavior`] yet.
+    is_canceled: bool,
+    /// Whether the program had already sent further requests when it canceled one. A cancellation that
+    /// comes too late for one request of such a pipeline can hit the next.
+    cancels_pipeline: bool,
     /// Whether the connection ends once the messages received so far have been processed.
     is_ending: bool,
 }
@@ -220,7 +230,7 @@ pub(super) struct Run {
     has_read_clock: bool,
     deferred: Deferred,
     backlog: Backlog,
-    /// Whether a `CancelRequest` has no effect, as if it came too late. Otherwise it stops the run.
+    /// Whether every attempt to cancel a statement has no effect, as if it came too late.
     pub(super) ignores_cancels: bool,
     pub(super) when_idle: WhenIdle,
     active_since: i64,
@@ -313,6 +323,8 @@ impl Run {
         let link = links.find(|link| link.session == Some(session));
         let link = link.expect("a session that awaits a reply is open");
         link.awaits_reply = false;
+        link.cancels_pipeline &=
+            link.connection.is_pipelining() && reply.response.error().is_none();
         link.connection.complete(reply);
         if let Some(clock) = &self.clock {
             self.backlog.note_reply(session, reply, clock.time);
@@ -413,11 +425,15 @@ impl Run {
         for activity in reaction.activities {
             match activity {
                 Activity::Connected(id) => {
+                    // A `CancelRequest` repeats this key, and so identifies its connection.
+                    self.greeting.secret = id.0.cast_signed();
                     let link = Link {
                         connection: self.greeting.accept(),
                         session: None,
                         new_request: None,
                         awaits_reply: false,
+                        is_canceled: false,
+                        cancels_pipeline: false,
                         is_ending: false,
                     };
                     self.links.insert(id, link);
@@ -445,12 +461,20 @@ impl Run {
     fn answer_one(&mut self) -> Result<bool, Stop> {
         for (&id, link) in &mut self.links {
             let mut ends = link.is_ending;
+            let mut canceled = None;
             match link.connection.poll() {
                 Some(Demand::Request(request)) => {
                     link.new_request = Some(request);
                     link.awaits_reply = true;
+                    link.is_canceled = link.cancels_pipeline;
                 }
                 Some(Demand::Cancel { .. }) if self.ignores_cancels => ends = true,
+                Some(Demand::Cancel { secret, .. })
+                    if self.greeting.dialect == Dialect::Postgres =>
+                {
+                    canceled = Some(ConnectionId(secret.cast_unsigned()));
+                    ends = true;
+                }
                 Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
                 Some(Demand::Unsupported(sql, error)) => return Err(Stop::Unsupported(sql, error)),
                 Some(Demand::Close) => ends = true,
@@ -464,6 +488,11 @@ impl Run {
                 self.closed.extend(link.session);
                 self.program.give(Input::Close(id));
                 self.links.remove(&id);
+                let target = canceled.and_then(|id| self.links.get_mut(&id));
+                if let Some(target) = target.filter(|target| target.awaits_reply) {
+                    target.is_canceled = true;
+                    target.cancels_pipeline = target.connection.is_pipelining();
+                }
                 return Ok(true);
             }
             if !output.is_empty() {
@@ -528,6 +557,7 @@ impl Run {
             requests,
             stacks,
             calls: self.take_calls(),
+            canceled: self.take_canceled(),
             closed,
             exit,
             responses: std::mem::take(&mut self.responses),
@@ -545,6 +575,14 @@ impl Run {
             slept,
             ..Behavior::empty(self.greeting.dialect)
         }
+    }
+
+    /// Returns the sessions whose request the program has canceled since the last call.
+    fn take_canceled(&mut self) -> Vec<usize> {
+        let take = |link: &mut Link| std::mem::take(&mut link.is_canceled).then_some(link.session?);
+        let mut sessions = Vec::from_iter(self.links.values_mut().filter_map(take));
+        sessions.sort_unstable();
+        sessions
     }
 
     /// Returns what the program has printed since the last call.

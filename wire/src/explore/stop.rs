@@ -91,7 +91,7 @@ pub(super) enum Stop {
     /// responses depend on the order of calls. The fields are the address of the service, the text
     /// of the `GET`, and the text of the other call.
     StatefulService(String, String, String),
-    /// The program tried to cancel a statement, as with PostgreSQL's `CancelRequest`.
+    /// The program tried to cancel a statement with MySQL's `KILL`.
     Cancels,
     /// The program used a feature of the wire protocol that is not modeled, with this statement.
     Unsupported(Arc<str>, DbError),

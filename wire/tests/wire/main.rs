@@ -3,6 +3,7 @@
 //!
 //! The expected messages come from PostgreSQL. `wire/README.md` explains how to run their tests on it.
 
+mod cancellation;
 mod copy;
 mod driver;
 mod elapsed_time;

@@ -10,13 +10,28 @@ use rowlock_model::http::Response;
 use rowlock_program::driver::{Clock, Driven, Input, Reaction};
 use rowlock_program::{Activity, ConnectionId, Exit, Instance, ProgramError, ServerState};
 
-use crate::support::{query, startup};
+use crate::support::{packet, query, startup};
 
 /// The title of the one request that a scripted HTTP server gets.
 pub(crate) const REQUEST: &str = "POST /view";
 
-/// The only connection of a scripted program.
+/// The connection on which a scripted program sends its statements.
 const CONNECTION: ConnectionId = ConnectionId(0);
+
+/// Returns a packet of MySQL's protocol with this sequence number.
+fn mysql_packet(sequence: u8, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_le_bytes()[..3], &[sequence], body].concat()
+}
+
+fn mysql_login() -> Vec<u8> {
+    let flags = 0x2_8209_u32.to_le_bytes();
+    let login = [&flags[..], b"\0\0\0\x01\xff", &[0; 23], b"ann\0\0test\0"];
+    mysql_packet(1, &login.concat())
+}
+
+fn mysql_query(sql: &str) -> Vec<u8> {
+    mysql_packet(0, &[b"\x03", sql.as_bytes()].concat())
+}
 
 /// Something that the script of a program handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +57,10 @@ struct Timer {
 pub(crate) struct EventLoop {
     elapsed: Duration,
     has_read_clock: bool,
+    speaks_mysql: bool,
+    /// The server's answer to the login.
+    greeting: Vec<u8>,
+    cancellations: u32,
     timers: Vec<Timer>,
     /// The bytes of the latest message from the server.
     reply: Vec<u8>,
@@ -55,14 +74,43 @@ pub(crate) struct EventLoop {
 impl EventLoop {
     pub(crate) fn connect(&mut self) {
         self.awaited = Some(Event::Connected);
-        self.activities.push(Activity::Connected(CONNECTION));
-        self.activities
-            .push(Activity::Data(CONNECTION, startup(0, &[])));
+        self.open(CONNECTION, startup(0, &[]));
+    }
+
+    pub(crate) fn connect_to_mysql(&mut self) {
+        self.speaks_mysql = true;
+        self.awaited = Some(Event::Connected);
+        self.open(CONNECTION, mysql_login());
+    }
+
+    fn open(&mut self, id: ConnectionId, bytes: Vec<u8>) {
+        self.activities.push(Activity::Connected(id));
+        self.activities.push(Activity::Data(id, bytes));
+    }
+
+    /// Asks the server, on a new connection, to cancel the current statement.
+    pub(crate) fn cancel(&mut self) {
+        let request = if self.speaks_mysql {
+            let id = rowlock_mysql_packets::ANONYMOUS_CONNECTION_ID;
+            [mysql_login(), mysql_query(&format!("KILL QUERY {id}"))].concat()
+        } else {
+            // The key precedes the six bytes of `ReadyForQuery`.
+            let key = &self.greeting[self.greeting.len() - 14..][..8];
+            packet(&[&80_877_102_u32.to_be_bytes(), key].concat())
+        };
+        self.cancellations += 1;
+        self.open(ConnectionId(CONNECTION.0 + self.cancellations), request);
     }
 
     pub(crate) fn send(&mut self, name: &'static str, sql: &str) {
         self.awaited = Some(Event::Reply(name));
-        self.activities.push(Activity::Data(CONNECTION, query(sql)));
+        let encode = if self.speaks_mysql {
+            mysql_query
+        } else {
+            query
+        };
+        self.activities
+            .push(Activity::Data(CONNECTION, encode(sql)));
     }
 
     pub(crate) fn reply_contains(&self, text: &str) -> bool {
@@ -170,7 +218,10 @@ impl Driven for Scripted {
     fn give(&mut self, input: Input<'_>) {
         let event_loop = &mut self.event_loop;
         match input {
-            Input::Send(_, bytes) => {
+            Input::Send(CONNECTION, bytes) => {
+                if event_loop.greeting.is_empty() {
+                    event_loop.greeting = bytes.to_vec();
+                }
                 event_loop.reply = bytes.to_vec();
                 if let Some(event) = event_loop.awaited.take() {
                     self.handle(event);
@@ -186,7 +237,7 @@ impl Driven for Scripted {
                 event_loop.elapsed = event_loop.elapsed.max(event_loop.next_timer().unwrap());
             }
             Input::Stop => event_loop.exit(Exit::Success),
-            Input::Close(_) => {}
+            Input::Send(..) | Input::Close(_) => {}
             Input::Response(..) | Input::Proceed(_) => unreachable!("no script asks for {input:?}"),
         }
         while let Some(name) = self.event_loop.take_due_timer() {

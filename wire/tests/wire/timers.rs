@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_explorer::Explorer;
 use rowlock_model::http::Request;
 use rowlock_model::program::Supervision;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_program::driver::Driven;
 use rowlock_program::{Exit, Program};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
@@ -24,7 +27,22 @@ fn search(programs: &[Program], bounds: Bounds) -> Exploration {
 
 /// Like [`search`], but with another `setup`, which must create the table `log`.
 pub(crate) fn search_after(setup: &str, programs: &[Program], bounds: Bounds) -> Exploration {
-    let mut db = engine();
+    search_on(engine(), setup, programs, bounds)
+}
+
+/// Like [`search`], but for one program on MySQL.
+pub(crate) fn search_on_mysql(start: fn() -> Box<dyn Driven>) -> Exploration {
+    let db = Box::new(MySql::new(Flavor::MYSQL));
+    let programs = [Program::in_memory(start)];
+    search_on(db, "CREATE TABLE log (n int)", &programs, Bounds::default())
+}
+
+fn search_on(
+    mut db: BoxedEngine,
+    setup: &str,
+    programs: &[Program],
+    bounds: Bounds,
+) -> Exploration {
     let server = db.protocol().unwrap();
     server.start_clock(StartTime::now().micros());
     let mut seeds = Seeds::default();

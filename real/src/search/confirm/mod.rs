@@ -23,7 +23,7 @@ use rowlock_model::program::{START_STEP, TIMER_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{Dialect, Guarantee, Outcome, Property, sql_text};
+use rowlock_model::{Dialect, ErrorClass, Guarantee, Outcome, Property, sql_text};
 use rowlock_oracle::{Oracle, Run};
 use rowlock_program::seed;
 use rowlock_scenarios::Case;
@@ -468,6 +468,18 @@ fn is_wake(event: &Event) -> bool {
     event.statement.is_none() && event.step.as_deref() == Some(WAKE_STEP)
 }
 
+fn is_canceled(event: &Event) -> bool {
+    matches!(&event.outcome, Some(Outcome::Failed(error)) if error.class == ErrorClass::Cancelled)
+}
+
+/// Returns whether the statement that the first of `events` sends is canceled as soon as it reaches the
+/// server. Behind a pooler, it may reach the server only in a later event.
+fn is_canceled_at_start(events: &[Event]) -> bool {
+    let mut own = events.iter().filter(|event| event.actor == events[0].actor);
+    let is_route = |event: &&Event| matches!(event.choice, Choice::Route(..));
+    is_canceled(own.nth(1).filter(is_route).unwrap_or(&events[0]))
+}
+
 /// Returns the program that starts in this event, later than the others.
 fn late_start(event: &Event) -> Option<usize> {
     let is_start = event.statement.is_none() && event.step.as_deref() == Some(START_STEP);
@@ -542,6 +554,7 @@ fn attempt<'a>(
         run.log_commits();
     }
     run.holds_reports = true;
+    run.holds_cancellations = true;
     run.start_processes(case)?;
     let mut differences = Differences::new(case, violation, counterexample.server_ids);
     let mut follower = Follower {
@@ -922,6 +935,9 @@ impl Follower<'_, '_> {
                 self.pauses.proceed(&mut self.run, at)?;
             }
             Choice::Deadlock(_) | Choice::Expire(_) => {
+                if is_canceled(&self.events[number]) {
+                    self.run.release_cancellation(at)?;
+                }
                 self.await_condition(EVENT_TIMEOUT, |run| !run.connections[at].is_busy())?;
             }
             _ => {}
@@ -1041,6 +1057,13 @@ impl Follower<'_, '_> {
             return self
                 .run
                 .lose(at, if is_sent { loss } else { Loss::NotArrived });
+        }
+        let connection = &mut self.run.connections[at];
+        if let Some(request) = &mut connection.held
+            && connection.has_held_cancellation
+            && is_canceled_at_start(&self.events[number..])
+        {
+            request.cancel_at_start();
         }
         if !awaits_route && self.run.assign_server_connection(at, None)? {
             self.prepare_statement_pauses(number, at)?;
@@ -1190,6 +1213,7 @@ impl Follower<'_, '_> {
     fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
         self.run.suspended.resume(|_| true);
         self.run.holds_reports = false;
+        self.run.holds_cancellations = false;
         for process in 0..self.run.members.len() {
             self.run.release_reports(process, usize::MAX)?;
             self.run.start_late(process)?;
@@ -1198,6 +1222,7 @@ impl Follower<'_, '_> {
             self.run.connections[at].is_racing = false;
             self.run.connections[at].awaits_route = false;
             self.run.connections[at].withholds_termination = false;
+            self.run.release_cancellation(at)?;
             self.pauses.select(&self.run, at, None)?;
             self.pauses.proceed(&mut self.run, at)?;
         }

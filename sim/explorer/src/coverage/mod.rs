@@ -121,7 +121,10 @@ impl<'a> Coverage<'a> {
                         let statement = coverage.statement(pending.label.as_ref(), &text);
                         statement.succeeded |= trie.responses(node).next().is_some();
                     }
-                    HostRequest::Connect | HostRequest::Notified(_) | HostRequest::Wake(_) => {}
+                    HostRequest::Connect
+                    | HostRequest::Notified(_)
+                    | HostRequest::Cancel(_)
+                    | HostRequest::Wake(_) => {}
                 }
             }
         }

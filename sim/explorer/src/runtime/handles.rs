@@ -244,6 +244,15 @@ impl SimSession {
         }
     }
 
+    /// Returns a future that never completes. From its first poll until it is dropped, the explorer may
+    /// abort the session's pending statement, as PostgreSQL does on a `CancelRequest`.
+    pub fn cancellation(&self) -> impl Future<Output = ()> + use<> {
+        let request = RequestFuture::new(HostRequest::Cancel(self.local));
+        async move {
+            request.await;
+        }
+    }
+
     /// Waits until the idle session has notifications, which are in the report of the result.
     /// If the server terminates the session instead, the result has its error.
     pub async fn notified(&self) -> Arc<ClientReply> {

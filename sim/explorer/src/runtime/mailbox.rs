@@ -74,6 +74,9 @@ pub(crate) enum HostRequest {
     /// Waits for notifications on an idle session of an external program. The session remains
     /// available for statements during the wait.
     Notified(u16),
+    /// Tries to cancel the pending statement on a session of an external program. This request gets no
+    /// response. The process withdraws it when that statement is answered.
+    Cancel(u16),
     /// Opens a new session.
     Connect,
     /// Sleeps on the host clock.
@@ -143,6 +146,7 @@ impl HostRequest {
             | HostRequest::Receive { session, .. } => Some(*session),
             HostRequest::Connect
             | HostRequest::Notified(_)
+            | HostRequest::Cancel(_)
             | HostRequest::Sleep(_)
             | HostRequest::Wake(_)
             | HostRequest::Local(_) => None,
@@ -183,7 +187,10 @@ impl HostRequest {
                 ClientAction::WaitForNotification.to_statement()
             }
             HostRequest::Receive { .. } => ClientAction::PollNotification.to_statement(),
-            HostRequest::Connect | HostRequest::Sleep(_) | HostRequest::Wake(_) => return None,
+            HostRequest::Connect
+            | HostRequest::Sleep(_)
+            | HostRequest::Cancel(_)
+            | HostRequest::Wake(_) => return None,
         })
     }
 
@@ -198,6 +205,7 @@ impl HostRequest {
             HostRequest::Receive { .. }
             | HostRequest::Connect
             | HostRequest::Notified(_)
+            | HostRequest::Cancel(_)
             | HostRequest::Sleep(_)
             | HostRequest::Wake(_)
             | HostRequest::Local(_) => None,

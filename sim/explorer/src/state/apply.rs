@@ -339,6 +339,7 @@ impl GlobalState {
             ),
             Action::Local(action) => self.perform_local(process, request, &action.clone()),
             &Action::Notified(local) => self.notify_program(process, request, local),
+            &Action::Cancel(local) => self.cancel_running(process, local),
             Action::Connect => self.connect(process, request),
             Action::Wake(_) if self.outstanding(process).next().is_some() => self.deliver(
                 process,
@@ -425,7 +426,7 @@ impl GlobalState {
     }
 
     /// Submits a request to the server and records it in the statement trace, if there is one.
-    fn submit(&mut self, conn: usize, request: &Request) -> Progress {
+    pub(super) fn submit(&mut self, conn: usize, request: &Request) -> Progress {
         self.counters.statements += 1;
         let now_micros = self.db.now_micros();
         let progress = self.db.submit(self.server_id(conn), request);
@@ -633,7 +634,9 @@ impl GlobalState {
             self.record_request(process, request);
         }
         let event = event(server);
-        let progress = self.db.apply_event(event);
+        let is_canceled = matches!(event, ServerEvent::Expire(_)) && self.is_wait_canceled(conn);
+        let canceled = is_canceled.then(|| self.cancel_on_server(conn)).flatten();
+        let progress = canceled.unwrap_or_else(|| self.db.apply_event(event));
         self.record_progress(conn, &progress);
         match progress {
             Progress::Paused => {

@@ -219,7 +219,7 @@ impl GlobalState {
                     }
                 }
                 // See `program_choices`.
-                Action::Notified(_) | Action::Wake(_) => {}
+                Action::Notified(_) | Action::Cancel(_) | Action::Wake(_) => {}
                 Action::Connect => out.push(Choice::Step(id, request)),
                 Action::Sleep(_) => {
                     if self.has_sleep_elapsed(process, pending.id) {

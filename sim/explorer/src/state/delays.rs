@@ -173,7 +173,7 @@ impl GlobalState {
     /// Returns the request that is next in the default order, if `request` overtakes it by being
     /// performed now. By default, an external program's oldest request that can complete is performed
     /// first. A statement that is held back has left that order, so nothing overtakes it. Timers,
-    /// nondeterministic choices and incoming HTTP requests overtake nothing.
+    /// cancellations, nondeterministic choices and incoming HTTP requests overtake nothing.
     fn overtaken_by(&self, process: usize, request: u32) -> Option<&Pending> {
         let node = self.node(process);
         if node.sole_request == Some(request) || !self.config.actors[process].is_external {
@@ -183,7 +183,9 @@ impl GlobalState {
             let action = &pending.action;
             matches!(
                 action,
-                Action::Local(ClientAction::Choose(_) | ClientAction::Receive(_)) | Action::Wake(_)
+                Action::Local(ClientAction::Choose(_) | ClientAction::Receive(_))
+                    | Action::Wake(_)
+                    | Action::Cancel(_)
             )
         };
         // A program has already made its nondeterministic choices and reported its events by the
@@ -251,6 +253,9 @@ impl GlobalState {
         };
         let pause = self.pause(process);
         match choice {
+            // A blocked statement reacts to its cancellation at once, so the program's later
+            // statements cannot release the lock in time.
+            Choice::Step(..) if self.has_canceled_wait(process) => false,
             Choice::Step(_, request) if self.timeout_of(process, request.0).is_some() => true,
             Choice::Step(..) if pause.is_held() || self.is_last_silent_timer_due(process) => false,
             // A program that is paused before its first step can either take that step late or

@@ -328,6 +328,7 @@ impl GlobalState {
             | Action::Connect
             | Action::Receive { .. }
             | Action::Notified(_)
+            | Action::Cancel(_)
             | Action::Wake(_)
             | Action::Local(_) => None,
         };

@@ -383,7 +383,7 @@ fn respond(
         Action::Sleep(micros) => (may_wake || micros == 0).then_some(HostResponse::Slept)?,
         Action::Receive { .. } => HostResponse::Exec(Ok(ClientAction::notification_result(None))),
         Action::Local(_) => HostResponse::Performed,
-        Action::Notified(_) | Action::Wake(_) => return None,
+        Action::Notified(_) | Action::Cancel(_) | Action::Wake(_) => return None,
     };
     Some((pending.id, response))
 }

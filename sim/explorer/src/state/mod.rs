@@ -21,6 +21,7 @@
 //!   step is the set of objects that it reads and the set that it writes.
 
 pub(crate) mod apply;
+mod cancellation;
 pub(crate) mod choices;
 mod client_actions;
 mod clock_experiment;

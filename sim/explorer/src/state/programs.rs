@@ -89,9 +89,11 @@ impl GlobalState {
             }
             Action::Local(ClientAction::Receive(_) | ClientAction::WaitForSignal(_)) => false,
             Action::Local(_) | Action::Connect => true,
-            Action::Sleep(_) | Action::Wake(_) | Action::Notified(_) | Action::Receive { .. } => {
-                false
-            }
+            Action::Sleep(_)
+            | Action::Wake(_)
+            | Action::Notified(_)
+            | Action::Cancel(_)
+            | Action::Receive { .. } => false,
         })
     }
 
@@ -206,7 +208,8 @@ impl GlobalState {
                     .is_some_and(|server| server.has_notifications(session)))
     }
 
-    /// Appends a choice for each program whose timer is due or that can receive notifications.
+    /// Appends a choice for each program whose timer is due, that can receive notifications, or
+    /// whose cancellation of a statement can take effect.
     #[inline(never)]
     pub(super) fn program_choices(&mut self, out: &mut Vec<Choice>) {
         for process in 0..self.state.processes.len() {
@@ -221,7 +224,9 @@ impl GlobalState {
             for at in 0..self.node(process).pending.len() {
                 let pending = &self.node(process).pending[at];
                 let choice = Choice::Step(ProcessId(process as u8), RequestId(pending.id));
-                if let Action::Notified(local) = pending.action
+                if let Action::Cancel(local) = pending.action {
+                    out.extend(self.cancellation_choice(process, pending.id, local));
+                } else if let Action::Notified(local) = pending.action
                     && self.has_message_for_listener(process, local)
                 {
                     out.push(choice);

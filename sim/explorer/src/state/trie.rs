@@ -73,6 +73,8 @@ pub(crate) enum Action {
     Receive { local: u16, waits: bool },
     /// Waits for notifications on an idle session of an external program.
     Notified(u16),
+    /// Tries to cancel the pending statement on a session of an external program.
+    Cancel(u16),
     /// Performs an action that needs no database session, such as sending a signal or reporting an
     /// event.
     Local(ClientAction),
@@ -706,6 +708,7 @@ pub(super) fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
             Action::Run(*session, request.prepare(server))
         }
         HostRequest::Notified(session) => Action::Notified(*session),
+        HostRequest::Cancel(session) => Action::Cancel(*session),
         HostRequest::Connect => Action::Connect,
         HostRequest::Sleep(sleep) => Action::Sleep(sleep.micros),
         HostRequest::Wake(wake) => Action::Wake(*wake),
@@ -791,6 +794,7 @@ impl Node {
 
 pub(crate) fn describe_request(request: &HostRequest) -> String {
     match request {
+        HostRequest::Cancel(_) => "cancel a statement".to_owned(),
         HostRequest::Exec(..)
         | HostRequest::Batch(..)
         | HostRequest::Client(..)

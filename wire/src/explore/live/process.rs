@@ -242,7 +242,14 @@ async fn follow(
                 step: id,
                 session: *at,
             };
-            in_flight.push(send(host, origin, idle.remove(at), request.clone(), None));
+            in_flight.push(send(
+                host,
+                origin,
+                idle.remove(at),
+                request.clone(),
+                None,
+                pending(),
+            ));
         }
 
         let (input, call) = loop {

@@ -218,6 +218,7 @@ impl Alignment {
         self.late.note_behavior(&behavior);
         let unpaired = &mut self.unpaired;
         unpaired.requests.extend(behavior.requests);
+        unpaired.canceled.extend(behavior.canceled);
         unpaired.events.extend(behavior.events);
         unpaired.calls.extend(behavior.calls);
         unpaired.responses.extend(behavior.responses);
@@ -343,6 +344,7 @@ impl Alignment {
             }
             self.outstanding.insert(*session, request.clone());
         }
+        paired.canceled = take_first(&mut rest.canceled, recorded.canceled.len());
         paired.events = take_first(&mut rest.events, recorded.events.len());
         paired.calls = take_first(&mut rest.calls, recorded.calls.len());
         paired.responses = take_first(&mut rest.responses, recorded.responses.len());

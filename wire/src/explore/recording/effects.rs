@@ -58,8 +58,8 @@ pub(super) fn effect_of(request: &ClientRequest, dialect: Dialect, compares_valu
     hash_of((kind_of(request, dialect), values))
 }
 
-/// Returns a hash for each observable action in a behavior: its requests, reported events, HTTP
-/// calls, HTTP response statuses and exit. The connection on which a request is sent is ignored.
+/// Returns a hash for each observable action in a behavior: its requests, cancellations, reported
+/// events, HTTP calls, HTTP response statuses and exit. The connection of a request is ignored.
 pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let requests = behavior.requests.iter().map(|(_, request)| request);
     let requests = requests.map(|request| effect_of(request, behavior.dialect, compares_values));
@@ -68,7 +68,8 @@ pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let statuses = http::statuses(&behavior.responses).into_iter().map(hash_of);
     let exit = behavior.exit.iter().map(|e| hash_of(*e == Exit::Success));
     let all = requests.chain(events).chain(calls).chain(statuses);
-    all.chain(exit).collect()
+    let cancellations = behavior.canceled.iter().map(|_| hash_of("cancellation"));
+    all.chain(cancellations).chain(exit).collect()
 }
 
 /// Returns whether an input is a notification, or the reply to a statement that changed rows.

@@ -224,6 +224,9 @@ impl Run {
             || !self.events.is_empty()
             || !self.new_calls.is_empty()
             || !self.responses.is_empty()
-            || self.links.values().any(|link| link.new_request.is_some())
+            || self
+                .links
+                .values()
+                .any(|link| link.new_request.is_some() || link.is_canceled)
     }
 }
