@@ -11,7 +11,7 @@ use rowlock_program::driver::Driven;
 use rowlock_program::{Exit, Program};
 
 use crate::scripted::{Event, Scripted};
-use crate::timers::{assert_violated, search_after};
+use crate::timers::{assert_violated, search_after, search_on_mysql};
 
 /// The lease makes the search try a pause of a minute, whatever it knows about the programs.
 const SETUP: &str = "CREATE TABLE log (n int); CREATE TABLE lease (until timestamptz)";
@@ -146,4 +146,28 @@ fn histories_that_branch_after_a_deadline_share_the_runs_that_stay_below_it() {
     let exploration = search_after(SETUP, &[start, competitor].map(Program::in_memory), bounds);
     assert_eq!(exploration.verdict, Verdict::Holds);
     assert_eq!(exploration.counts.program_runs, 36);
+}
+
+/// The worker looks after each reply whether its heartbeat is overdue. A heartbeat writes the bad row
+/// only if it is the first statement of the transaction.
+#[test]
+fn a_program_can_be_paused_at_a_statement_that_no_other_session_can_observe() {
+    let found = search_on_mysql(|| {
+        let mut last_seconds = 0;
+        Scripted::start(move |program, event| {
+            let now = program.read_monotonic_clock().as_secs();
+            let is_overdue = now - std::mem::replace(&mut last_seconds, now) > 15;
+            match event {
+                Event::Start => program.connect_to_mysql(),
+                Event::Connected => program.send("claim", "INSERT INTO log VALUES (0)"),
+                Event::Reply("claim") => program.send("begin", "START TRANSACTION"),
+                Event::Reply("begin") if is_overdue => {
+                    program.send("heartbeat", "UPDATE log SET n = 1");
+                }
+                Event::Reply("begin" | "heartbeat") => program.send("commit", "COMMIT"),
+                _ => program.exit(Exit::Success),
+            }
+        })
+    });
+    assert_violated(&found.verdict);
 }

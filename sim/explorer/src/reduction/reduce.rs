@@ -578,6 +578,10 @@ impl Reducer {
         if is_first && budget.delays > 0 {
             return false;
         }
+        // A program that measures time can tell a pause before this reply from a pause after it.
+        if global.config.time_use[trie].measures_time {
+            return false;
+        }
         // A timeout of the program may fire before the reply, but only if the clock advances first.
         let is_timeout = |pending: &Pending| match pending.action {
             Action::Wake(wake) => global.is_timeout_of(process, wake),
