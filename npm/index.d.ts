@@ -102,13 +102,15 @@ export interface Options {
   /**
    * The faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows a
    * reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop` breaks
-   * a connection during a statement. A `kill` terminates a session on the server. A number is the
+   * a connection during a statement. A `kill` terminates a session on the server. An `outage` makes the
+   * database unavailable for a while, and a `shutdown` sends SIGTERM. A number is the
    * maximum for one run, and is 1 if it is left out. The default is `delay`, or all with `handled`.
    */
   faults?: string;
   /**
    * The amount of work that the check may do, in steps. A step is one reply or timer that the program
-   * gets. The default is 20,000 for `check` and `assertNoViolation`, and 200,000 for the other assertions.
+   * gets. The default is 20,000 for `check` and `assertNoViolation` (30,000 with all kinds of faults),
+   * and 200,000 for the other assertions.
    */
   budget?: number | "unlimited";
   /** The longest pause of an instance of the program, in seconds. The default is one hour. */

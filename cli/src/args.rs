@@ -209,7 +209,7 @@ pub(crate) struct CheckOptions {
     pub(crate) seed: Option<Seeds>,
     /// Amount of work that a check of programs may do, in steps, or `unlimited`. A step is one reply
     /// or timer that a program gets. If the budget does not cover all orders of statements, the
-    /// result says what was checked [default: 20000, which takes about half a minute]
+    /// result says what was checked [default: 20000, or 30000 with all kinds of faults]
     #[arg(long, value_name = "STEPS")]
     pub(crate) budget: Option<rowlock_pipeline::Budget>,
     /// Repeat only the random runs in which a bug of a program was found. The report of that bug

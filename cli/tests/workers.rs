@@ -304,7 +304,7 @@ fn a_lease_repeats_a_job_only_after_a_fault() {
     let expected = [
         "no job is lost, and only a fault repeats one",
         "none once all orders up to 2 wake-ups",
-        "delay twice after a pause of",
+        "delay twice after a delay of",
         "crash twice",
         "at 3 of 3 points",
     ];

@@ -44,6 +44,44 @@ pub enum ClientAction {
     /// An external program accesses its SQLite file. The text describes how, such as
     /// `read the database`.
     UseFile(Arc<str>),
+    /// An outage or a shutdown reaches a worker. This occurs only in the [live mode](crate::live).
+    Disrupt(Disruption),
+}
+
+/// A stage of an outage or of a shutdown, as one worker sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Disruption {
+    /// The server ends all connections of the worker with the errors of an orderly shutdown, and
+    /// refuses new ones.
+    ServerStops,
+    /// Like [`ServerStops`](Self::ServerStops), but the connections close without an error message.
+    ServerFails,
+    /// The worker starts while the server refuses its connections.
+    StartWithoutServer,
+    /// PostgreSQL accepts connections again, but answers them with the error 57P03.
+    ServerStarts,
+    /// The outage is over.
+    ServerIsReady,
+    /// The worker gets `SIGTERM`.
+    Terminate,
+}
+
+impl Disruption {
+    /// Returns whether the disruption ends all connections of the worker.
+    pub fn ends_connections(self) -> bool {
+        matches!(self, Disruption::ServerStops | Disruption::ServerFails)
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            Disruption::ServerStops => "the database shuts down",
+            Disruption::ServerFails => "the database goes down without warning",
+            Disruption::StartWithoutServer => "start while the database is down",
+            Disruption::ServerStarts => "the database is starting up",
+            Disruption::ServerIsReady => "the database is back",
+            Disruption::Terminate => "SIGTERM arrives",
+        }
+    }
 }
 
 impl ClientAction {
@@ -131,6 +169,7 @@ impl fmt::Display for ClientAction {
             ClientAction::Call(request) => write!(f, "(call {request})"),
             ClientAction::Enqueue(job) => write!(f, "(add job {job})"),
             ClientAction::UseFile(description) => write!(f, "({description})"),
+            ClientAction::Disrupt(disruption) => write!(f, "({})", disruption.description()),
             ClientAction::HoldReply => f.write_str("(the next reply is delayed)"),
             ClientAction::DeliverReply => f.write_str("(the delayed reply arrives)"),
         }

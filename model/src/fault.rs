@@ -1,6 +1,7 @@
 //! The kinds of faults that a check injects into programs, and the table with the result for each
 //! kind.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -26,15 +27,21 @@ pub enum FaultKind {
     Drop,
     /// The server terminates a session, and its program keeps running.
     Kill,
+    /// The database ends all connections of a worker, and refuses its new ones for a while.
+    Outage,
+    /// A worker gets `SIGTERM`, is killed unless it exits in time, and starts again.
+    Shutdown,
 }
 
 impl FaultKind {
     /// All kinds, in the order in which reports list them.
-    pub const ALL: [FaultKind; 4] = [
+    pub const ALL: [FaultKind; 6] = [
         FaultKind::Delay,
         FaultKind::Crash,
         FaultKind::Drop,
         FaultKind::Kill,
+        FaultKind::Outage,
+        FaultKind::Shutdown,
     ];
 
     /// Returns the name of the kind in `--faults`, such as `drop`.
@@ -44,16 +51,27 @@ impl FaultKind {
             FaultKind::Crash => "crash",
             FaultKind::Drop => "drop",
             FaultKind::Kill => "kill",
+            FaultKind::Outage => "outage",
+            FaultKind::Shutdown => "shutdown",
         }
     }
 
-    /// Returns what a sentence calls one such fault, such as `dropped connection`.
-    pub fn noun(self) -> &'static str {
+    /// Returns what a sentence calls one such fault, such as `a dropped connection` or `an outage`.
+    pub fn with_article(self) -> &'static str {
         match self {
-            FaultKind::Delay | FaultKind::Crash => self.name(),
-            FaultKind::Drop => "dropped connection",
-            FaultKind::Kill => "terminated session",
+            FaultKind::Delay => "a delay",
+            FaultKind::Crash => "a crash",
+            FaultKind::Drop => "a dropped connection",
+            FaultKind::Kill => "a terminated session",
+            FaultKind::Outage => "an outage",
+            FaultKind::Shutdown => "a shutdown",
         }
+    }
+
+    /// Returns whether only [episodes](crate::live) inject this kind of fault. The search of all
+    /// orders leaves it out.
+    pub fn needs_episodes(self) -> bool {
+        matches!(self, FaultKind::Outage | FaultKind::Shutdown)
     }
 }
 
@@ -72,6 +90,8 @@ impl Bounds {
             FaultKind::Crash => self.crashes,
             FaultKind::Drop => self.drops,
             FaultKind::Kill => self.kills,
+            FaultKind::Outage => self.outages,
+            FaultKind::Shutdown => self.shutdowns,
         };
         (count != 1).then_some(count)
     }
@@ -84,6 +104,8 @@ impl Bounds {
             FaultKind::Crash => self.crashes = count.unwrap_or(1),
             FaultKind::Drop => self.drops = count.unwrap_or(1),
             FaultKind::Kill => self.kills = count.unwrap_or(1),
+            FaultKind::Outage => self.outages = count.unwrap_or(1),
+            FaultKind::Shutdown => self.shutdowns = count.unwrap_or(1),
         }
     }
 
@@ -91,6 +113,11 @@ impl Bounds {
     pub fn faults(&self) -> Vec<FaultKind> {
         let is_allowed = |kind: &FaultKind| self.fault_count(*kind) != Some(0);
         FaultKind::ALL.into_iter().filter(is_allowed).collect()
+    }
+
+    /// Returns whether these bounds allow a fault that [needs episodes](FaultKind::needs_episodes).
+    pub fn needs_episodes(&self) -> bool {
+        self.faults().into_iter().any(FaultKind::needs_episodes)
     }
 
     /// Returns these bounds without the kinds of faults for which `is_kept` returns false.
@@ -108,7 +135,7 @@ impl Bounds {
     ///
     /// # Errors
     /// Returns a message for the user if a name is unknown or repeated, or a count is not between 0
-    /// and 255.
+    /// and 255. The count of a kind that needs episodes cannot exceed 1.
     pub fn with_faults(&self, list: &str) -> Result<Bounds, String> {
         let mut bounds = self.retaining(|_| false);
         if list.trim() == "none" {
@@ -131,6 +158,11 @@ impl Bounds {
             let count = count.map(|count| count.trim().parse::<u8>()).transpose();
             let count =
                 count.map_err(|_| format!("expected a number from 0 to 255, as in `{name}=2`"))?;
+            if kind.needs_episodes() && count > Some(1) {
+                return Err(format!(
+                    "an episode has at most one {name}; write `{name}` without a number"
+                ));
+            }
             bounds.allow(kind, count.map(u32::from));
         }
         Ok(bounds)
@@ -172,10 +204,27 @@ pub enum Orders {
 /// A job that was handled again after a fault, which the contract of a job queue allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repetition {
-    /// The shortest pause after which a job was repeated, in milliseconds, if that is known.
+    /// The shortest pause or slow reply after which a job was repeated, in milliseconds, if that is known.
     pub pause_ms: Option<u64>,
     /// One run in which a job was repeated, if one was kept.
     pub example: Option<Box<Violation>>,
+}
+
+/// The subject of a note in a [row](FaultRow). Such a note describes a reaction to the fault that
+/// violates no property, but that the author of a worker may not expect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RowNote {
+    /// `SIGTERM` has ended a worker at once.
+    UnhandledSignal,
+    /// A worker was killed, because it had not exited in time after `SIGTERM`.
+    Killed,
+    /// A worker has shut down and left a job claimed, which was taken again later.
+    ClaimedJob,
+    /// A worker handles jobs again after a lost connection, but has not repeated its `LISTEN`.
+    NotListening,
+    /// It is unknown whether a worker that has lost a connection still takes jobs.
+    UntestedWorker,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -196,6 +245,8 @@ pub struct FaultRow {
     pub repetition: Option<Repetition>,
     /// The property that a run of this row violates, if any.
     pub violated: Option<Property>,
+    /// The first note on each subject.
+    pub notes: BTreeMap<RowNote, String>,
 }
 
 impl FaultRow {
@@ -211,6 +262,11 @@ impl FaultRow {
             && self.is_checked()
             && self.episodes == 0
             && self.orders != Orders::All
+    }
+
+    /// Adds a note, unless the row has one on the same subject.
+    pub fn add_note(&mut self, subject: RowNote, text: String) {
+        self.notes.entry(subject).or_insert(text);
     }
 
     /// Records a tolerated repetition. The shortest pause and the first example are kept.
@@ -256,6 +312,9 @@ impl FaultTable {
             row.points = row.points.max(other.points);
             row.points_hit = row.points_hit.max(other.points_hit);
             row.violated = row.violated.take().or(other.violated);
+            for (subject, text) in other.notes {
+                row.add_note(subject, text);
+            }
             if let Some(repetition) = other.repetition {
                 row.add_repetition(repetition);
             }
@@ -269,7 +328,14 @@ mod tests {
 
     #[test]
     fn a_list_of_faults_replaces_the_default_and_is_printed_as_it_was_given() {
-        for list in ["none", "delay", "delay=1", "crash=2,kill", "delay,drop"] {
+        for list in [
+            "none",
+            "delay",
+            "delay=1",
+            "crash=2,kill",
+            "delay,drop",
+            "outage,shutdown",
+        ] {
             let bounds = Bounds::default().with_faults(list).unwrap();
             assert_eq!(bounds.fault_list(), list);
         }
@@ -280,7 +346,14 @@ mod tests {
 
     #[test]
     fn an_invalid_list_of_faults_is_rejected() {
-        for list in ["", "crashes", "none,crash", "crash,crash", "crash=-1"] {
+        for list in [
+            "",
+            "crashes",
+            "none,crash",
+            "crash,crash",
+            "crash=-1",
+            "outage=2",
+        ] {
             assert!(Bounds::default().with_faults(list).is_err(), "{list}");
         }
     }

@@ -72,6 +72,12 @@ pub struct LiveCounts {
     pub slow_replies: FaultCount,
     /// The connections that were dropped or terminated.
     pub drops: FaultCount,
+    /// The outages of the database.
+    pub outages: FaultCount,
+    /// The shutdowns of a worker.
+    pub shutdowns: FaultCount,
+    /// The length of the longest outage, in milliseconds.
+    pub longest_outage_ms: u64,
     /// The length of the longest pause or slow reply, in milliseconds.
     pub longest_pause_ms: u64,
     /// The names of the `sometimes` conditions, which must occur in at least one run, that have
@@ -114,6 +120,9 @@ impl LiveCounts {
         self.pauses.add(other.pauses);
         self.slow_replies.add(other.slow_replies);
         self.drops.add(other.drops);
+        self.outages.add(other.outages);
+        self.shutdowns.add(other.shutdowns);
+        self.longest_outage_ms = self.longest_outage_ms.max(other.longest_outage_ms);
         self.longest_pause_ms = self.longest_pause_ms.max(other.longest_pause_ms);
         self.occurred.extend(other.occurred.iter().cloned());
     }
@@ -140,9 +149,15 @@ impl fmt::Display for LiveCounts {
             (self.crashes.all, "crash", "crashes"),
             (self.drops.all, "lost connection", "lost connections"),
             (self.slow_replies.all, "slow reply", "slow replies"),
+            (self.shutdowns.all, "shutdown", "shutdowns"),
         ];
         for (count, singular, plural) in kinds.into_iter().filter(|(count, ..)| *count > 0) {
             write!(f, "{}, ", counted(count, singular, plural))?;
+        }
+        if self.outages.all > 0 {
+            let outages = counted(self.outages.all, "outage", "outages");
+            let longest = rough_duration_text(self.longest_outage_ms);
+            write!(f, "{outages} of up to {longest}, ")?;
         }
         f.write_str(&counted(self.pauses.all, "pause", "pauses"))?;
         if self.pauses.all > 0 {

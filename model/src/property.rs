@@ -24,6 +24,8 @@ pub enum Property {
     /// A property that the user has defined under this name, as an SQL query or as a monitor
     /// written in Rust. It is distinct from a built-in property, even one with the same name.
     Stated(Arc<str>),
+    /// A worker stays alive after an outage or a lost connection, but takes no more jobs.
+    Stalled,
 }
 
 impl Property {
@@ -37,10 +39,15 @@ impl Property {
 
     fn built_in(name: &str) -> Option<Property> {
         let guarantees = Guarantee::ALL.map(Property::Guarantee);
-        [Property::Failed, Property::Stuck, Property::Panic]
-            .into_iter()
-            .chain(guarantees)
-            .find(|property| property.name() == name)
+        [
+            Property::Failed,
+            Property::Stuck,
+            Property::Panic,
+            Property::Stalled,
+        ]
+        .into_iter()
+        .chain(guarantees)
+        .find(|property| property.name() == name)
     }
 
     /// Returns the name, as shown in verdicts.
@@ -50,6 +57,7 @@ impl Property {
             Property::Failed => "failed",
             Property::Stuck => "stuck",
             Property::Panic => "panic",
+            Property::Stalled => "a worker takes no job",
             Property::Stated(name) => name,
         }
     }

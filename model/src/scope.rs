@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::live::LiveScope;
 use crate::verdict::Bounds;
 
+/// The [clause](Scope::omissions) for programs whose results may depend on a difference between their
+/// clocks, as with a lease that is computed from a program's own time.
+pub const EQUAL_CLOCKS: &str = "all clocks equal";
+
 /// The bounds and assumptions of an exploration. A verdict says nothing about runs outside its scope.
 ///
 /// It is displayed on one line, such as `PostgreSQL 18; 2 copies of worker, 1 copy of reaper; no faults;
@@ -246,6 +250,8 @@ impl Scope {
             (bounds.crashes > 0, crash),
             (bounds.kills > 0, "terminated session".to_owned()),
             (bounds.drops > 0, "lost connection".to_owned()),
+            (bounds.outages > 0, format!("outage of up to {longest}")),
+            (bounds.shutdowns > 0, "shutdown".to_owned()),
             (may_pause, format!("pause or slow reply of up to {longest}")),
         ];
         let allowed = kinds.into_iter().filter(|(is_allowed, _)| *is_allowed);

@@ -51,9 +51,21 @@ pub struct Bounds {
     /// With `None`, the search must cover one delay, and goes on to more as long as that is cheap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delays: Option<u32>,
-    /// The longest pause of an instance of a program, in milliseconds. Defaults to one hour.
+    /// The longest pause of an instance of a program, and the longest outage, in milliseconds.
+    /// Defaults to one hour.
     #[serde(skip_serializing_if = "is_default_max_delay")]
     pub max_delay_ms: u64,
+    /// The maximum number of outages of the database in an episode, which is 0 or 1. It applies
+    /// only to external programs, and a search of all orders ignores it.
+    #[serde(skip_serializing_if = "is_no_fault")]
+    pub outages: u32,
+    /// Like [`outages`](Self::outages), for shutdowns of a program by `SIGTERM`.
+    #[serde(skip_serializing_if = "is_no_fault")]
+    pub shutdowns: u32,
+}
+
+fn is_no_fault(count: &u32) -> bool {
+    *count == 0
 }
 
 fn is_default_max_delay(ms: &u64) -> bool {
@@ -73,6 +85,8 @@ impl Default for Bounds {
             preemptions: 2,
             delays: None,
             max_delay_ms: 3_600_000,
+            outages: 0,
+            shutdowns: 0,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The table with the result of a check of programs under each kind of fault.
 
+use std::collections::BTreeMap;
+
 use rowlock_model::fault::{
-    FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,
+    FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders, RowNote,
 };
 use rowlock_model::live::rough_duration_text;
 use serde::Serialize;
@@ -29,7 +31,7 @@ fn result(row: &FaultRow, has_contract: bool) -> String {
         (Some(property), _) => format!("violated: {property}"),
         (None, _) if !row.is_checked() => String::new(),
         (None, Some(repetition)) => match repetition.pause_ms {
-            Some(ms) => format!("twice after a pause of {}", rough_duration_text(ms)),
+            Some(ms) => format!("twice after a delay of {}", rough_duration_text(ms)),
             None => "twice".to_owned(),
         },
         (None, None) if has_contract && row.may_miss_repetition() => "at least once".to_owned(),
@@ -94,7 +96,7 @@ fn cells(table: &FaultTable) -> Vec<[String; 3]> {
         .collect()
 }
 
-/// Renders the table as lines with aligned columns.
+/// Renders the table as lines with aligned columns. The notes of a row follow it, one on each line.
 pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
     let cells = cells(table);
     // A violated row has no third cell, so a long name of a property does not widen its column.
@@ -109,7 +111,17 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
             .trim_end()
             .to_owned()
     };
-    cells.iter().map(line).collect()
+    let mut lines = Vec::from_iter(cells.first().map(line));
+    let indent = padding("", column(0));
+    for (row, cells) in table.rows.iter().zip(cells.iter().skip(1)) {
+        lines.push(line(cells));
+        lines.extend(
+            row.notes
+                .values()
+                .map(|text| format!("{indent}  note: {text}")),
+        );
+    }
+    lines
 }
 
 /// Renders the table without a final newline, or returns `None` if it has no rows.
@@ -122,8 +134,8 @@ pub(crate) fn allowed_runs(table: &FaultTable, options: &RenderOptions) -> Vec<S
     let render = |row: &FaultRow| {
         let example = row.repetition.as_ref()?.example.as_ref()?;
         let title = format!(
-            "allowed: a job is handled again after a {}",
-            row.fault?.noun()
+            "allowed: a job is handled again after {}",
+            row.fault?.with_article()
         );
         let steps = brief::allowed_run(example, options);
         Some(format!(
@@ -156,6 +168,8 @@ struct RowObject {
     episodes: u64,
     points: u64,
     points_hit: u64,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    notes: BTreeMap<RowNote, String>,
 }
 
 impl TableObject {
@@ -192,6 +206,7 @@ impl RowObject {
             episodes: row.episodes,
             points: row.points,
             points_hit: row.points_hit,
+            notes: row.notes.clone(),
         }
     }
 }
@@ -229,11 +244,20 @@ mod tests {
         let expected = [
             "fault  a job is handled             checked",
             "none   once                         all orders up to 2 wake-ups; 1 episode",
-            "delay  twice after a pause of 30 s  5 episodes, at 2 of 3 points",
+            "delay  twice after a delay of 30 s  5 episodes, at 2 of 3 points",
             "crash  NEVER",
             "drop                                not checked",
         ];
         assert_eq!(lines(&queue()), expected);
+    }
+
+    #[test]
+    fn a_note_follows_its_row() {
+        let mut table = queue();
+        table.rows[1].add_note(RowNote::ClaimedJob, "job 4 waited".to_owned());
+        assert_eq!(lines(&table)[3], "       note: job 4 waited");
+        let notes = &json!(TableObject::new(&table))["rows"][1]["notes"];
+        assert_eq!(*notes, json!({"claimed-job": "job 4 waited"}));
     }
 
     #[test]

@@ -323,6 +323,9 @@ struct LiveObject {
     pauses: u64,
     slow_replies: u64,
     drops: u64,
+    outages: u64,
+    shutdowns: u64,
+    longest_outage_ms: u64,
     longest_pause_ms: u64,
     overlaps: u64,
 }
@@ -341,6 +344,9 @@ impl LiveObject {
             pauses: counts.pauses.all,
             slow_replies: counts.slow_replies.all,
             drops: counts.drops.all,
+            outages: counts.outages.all,
+            shutdowns: counts.shutdowns.all,
+            longest_outage_ms: counts.longest_outage_ms,
             longest_pause_ms: counts.longest_pause_ms,
             overlaps: counts.overlaps,
         })

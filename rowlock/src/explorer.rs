@@ -336,6 +336,8 @@ impl Explorer {
     /// | `crash` | A process ends at once, without cleaning up |
     /// | `drop` | A connection breaks during a statement, which may or may not have taken effect |
     /// | `kill` | The server terminates a session, and its process keeps running |
+    /// | `outage` | The database ends all connections of a process, and refuses new ones for a while |
+    /// | `shutdown` | A process gets `SIGTERM`, which completes `db.idle()`, and is killed 30 seconds later |
     ///
     /// A number is the maximum for one run, and is 1 if it is left out. For `delay` without a number,
     /// Rowlock also tries more delays if that is cheap.
@@ -349,7 +351,7 @@ impl Explorer {
     /// possible verdict is [`NoViolation`](Verdict::NoViolation).
     ///
     /// The default is 200,000 for [`assert_holds`](Self::assert_holds) and
-    /// [`assert_violated`](Self::assert_violated), and otherwise 20,000.
+    /// [`assert_violated`](Self::assert_violated), and otherwise 20,000, or 30,000 with all kinds of faults.
     pub fn budget(mut self, steps: u32) -> Explorer {
         self.scenario.keys.set("budget", steps);
         self

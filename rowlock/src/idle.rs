@@ -4,6 +4,8 @@
 //! A process asks for that by opening the named pipe in `ROWLOCK_IDLE_FILE`, which then becomes readable.
 //! Closing the pipe withdraws the request. `docs/reference/supervision.md` describes the protocol.
 
+mod shutdown;
+
 use std::cell::RefCell;
 use std::fs::File;
 use std::future::poll_fn;
@@ -29,6 +31,7 @@ thread_local! {
 /// # Panics
 /// The future panics outside a client, and outside a Tokio runtime that has I/O enabled.
 pub(crate) fn wait() -> impl Future<Output = ()> + Send + Sync + Unpin + 'static {
+    shutdown::catch_sigterm();
     let mut signal = Some(Box::pin(receive_signal()));
     poll_fn(move |context| {
         if let Some(pending) = &mut signal {
@@ -67,6 +70,10 @@ async fn receive_signal() {
 
 /// Reads the signal without waiting, and returns whether it was in the pipe.
 fn take_signal(pipe: &Receiver) -> bool {
+    // The signal of a shutdown stays in the pipe, so that it wakes the futures of all threads.
+    if shutdown::is_requested() {
+        return true;
+    }
     let file = pipe.as_fd().try_clone_to_owned().map(File::from);
     let read = file.and_then(|mut file| file.read(&mut [0; 64]));
     read.is_ok_and(|count| count > 0)

@@ -59,7 +59,8 @@ impl Database {
     /// The future completes at the first idle moment after it was first polled, and stays ready.
     /// After it is dropped, Rowlock no longer sends the signal for it. Any sleep counts, also one
     /// in a handler, so the worker must finish its handlers when it shuts down. In random runs,
-    /// the future never completes.
+    /// the future completes only when the fault `shutdown` sends `SIGTERM`, and only if the closure
+    /// had no handler for that signal when it first called this method.
     ///
     /// # Panics
     ///

@@ -101,6 +101,11 @@ pub trait ClientConnection: Send {
     /// a network failure, in which case the connection just closes.
     fn terminate(&mut self, error: &DbError);
 
+    /// Makes a new connection end with `error` when the client tries to log in.
+    fn reject(&mut self, error: DbError) {
+        self.terminate(&error);
+    }
+
     /// Returns and clears the bytes to send to the client.
     fn take_output(&mut self) -> Vec<u8>;
 

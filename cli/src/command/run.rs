@@ -109,7 +109,8 @@ pub(crate) struct Args {
     pooler: u8,
     /// Faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows
     /// a reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop`
-    /// breaks a connection during a statement. A `kill` terminates a session on the server. The
+    /// breaks a connection during a statement. A `kill` terminates a session on the server. An
+    /// `outage` makes the database unavailable for a while. A `shutdown` sends SIGTERM. The
     /// number is the maximum for one run, and is 1 if it is left out [default: delay; with
     /// --handled, all kinds]
     #[arg(long, value_name = "LIST")]

@@ -64,3 +64,40 @@ fn an_error_of_a_closure_is_a_violation() {
     // The second worker also fails when it runs after the first, so this is not a race.
     inserters.assert_holds();
 }
+
+#[test]
+fn a_shutdown_completes_the_idle_future_and_the_contract_still_holds() {
+    let outcome = jobs()
+        .client("worker", |db| async move {
+            let mut idle = db.idle();
+            let (client, connection) =
+                tokio_postgres::connect(db.url(), tokio_postgres::NoTls).await?;
+            tokio::spawn(connection);
+            loop {
+                client.batch_execute("BEGIN").await?;
+                for row in client
+                    .query("DELETE FROM job WHERE id < 0 RETURNING (-id)::text", &[])
+                    .await?
+                {
+                    rowlock::report(format!("job {} handled", row.get::<_, &str>(0)));
+                }
+                client.batch_execute("COMMIT").await?;
+                if tokio::time::timeout(std::time::Duration::from_secs(600), &mut idle)
+                    .await
+                    .is_ok()
+                {
+                    return Ok::<_, tokio_postgres::Error>(());
+                }
+            }
+        })
+        .count(2)
+        .enqueue("INSERT INTO job (id) VALUES (-{n})")
+        .handled("job {n} handled")
+        .faults("outage,shutdown")
+        .budget(12_000)
+        .assert_holds();
+    let text = Vec::from_iter(outcome.to_string().split_whitespace()).join(" ");
+    // A worker that the signal had killed would repeat its job.
+    assert!(text.contains("shutdown once"), "{text}");
+    assert!(!text.contains("SIGTERM"), "{text}");
+}

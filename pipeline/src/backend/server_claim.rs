@@ -23,6 +23,9 @@ fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
             "a real server cannot explore delays, so no lease has expired and no timeout has fired",
         ),
         (FaultKind::Kill, false) => Some("a real server cannot explore terminated sessions"),
+        (FaultKind::Outage | FaultKind::Shutdown, _) => {
+            Some("outages and shutdowns are injected only on a simulated server")
+        }
         _ => None,
     }
 }
@@ -56,7 +59,7 @@ fn unfinished_jobs(coverage: &FaultCoverage) -> Vec<UnfinishedJob<'_>> {
         if let Some(&blamed) = kinds.last()
             && !jobs.iter().any(|job| kinds.contains(&job.blamed))
         {
-            let nouns = Vec::from_iter(kinds.iter().map(|kind| format!("a {}", kind.noun())));
+            let nouns = Vec::from_iter(kinds.iter().map(|kind| kind.with_article()));
             jobs.push(UnfinishedJob {
                 blamed,
                 cause: nouns.join(" together with "),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rowlock_embedded::internals::confirm::clock_advance;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::{LiveScope, rough_duration_text};
 use rowlock_program::shell_word;
 use rowlock_reports::check::CaseReport;
@@ -25,7 +26,14 @@ const SELECTORS: [&str; 3] = ["--seed", "--only-series", "--budget"];
 /// Returns why a real server cannot show a violation, if there is a reason.
 fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     let mut at_end = case.properties.iter().filter(|p| p.when == When::AtEnd);
-    if at_end.any(|property| violation.property.is_stated_as(&property.name)) {
+    // After an outage or a shutdown, the server can still confirm how the worker has reacted.
+    let mut actions = violation
+        .schedule
+        .events
+        .iter()
+        .filter_map(|event| event.action());
+    let has_disruption = actions.any(|action| matches!(action, ClientAction::Disrupt(_)));
+    if !has_disruption && at_end.any(|property| violation.property.is_stated_as(&property.name)) {
         return Some("showing that a job is never done would take a day of real time".to_owned());
     }
     let length = clock_advance(violation);
@@ -59,7 +67,8 @@ impl Checker<'_> {
             return;
         }
         self.add_confirmation(backend, spent, report);
-        // The proxy neither delays replies nor restarts workers, so another outcome refutes nothing.
+        // The programs have other random numbers there, and most replies are not delayed, so another
+        // outcome refutes nothing.
         if let Some(report) = &mut report.confirmation
             && let Confirmation::Refuted(reason) = &mut report.confirmation
         {

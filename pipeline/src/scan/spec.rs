@@ -135,7 +135,7 @@ impl RaceSpec {
         case.needs_contention = false;
         case.bounds.delays = Some(0);
         // A scan has its own limits.
-        case.live.budget = rowlock_model::work::Budget::Unlimited;
+        case.live.budget = Some(rowlock_model::work::Budget::Unlimited);
         case.ignore = options.all_ignored();
         let [first, last] = self.both_requests();
         let is_pair = self.is_pair();

@@ -1,9 +1,9 @@
 //! Combines the results of the searches and the episodes of a check of programs into the strongest
 //! claim that is true.
 
-use rowlock_model::fault::{FaultRow, FaultTable, Orders};
+use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::leftover::LeftoverKind;
-use rowlock_model::scope::counted;
+use rowlock_model::scope::{EQUAL_CLOCKS, counted};
 use rowlock_model::work::Budget;
 use rowlock_scenarios::Case;
 
@@ -74,6 +74,8 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
         findings.extend(earlier.take_violations());
     }
     let seeds = established.as_ref().and_then(|earlier| earlier.scope.seeds);
+    let mut searches = search.found().into_iter().chain(&established);
+    let clocks = searches.find_map(|found| found.scope.omissions.get(EQUAL_CLOCKS).cloned());
     let unfinished = by_fault.pending.first().filter(|_| is_out_of_budget);
     let unfinished = unfinished.map(|bounds| match &*bounds.faults() {
         [] => format!("the {budget} has ended the search without a fault"),
@@ -109,6 +111,7 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
                 )
             }));
         }
+        found.scope.omissions.extend(clocks);
         add_table(found, table, case, budget);
         if let Some(reason) = unfinished.filter(|_| found.verdict.violation().is_none()) {
             let larger = budget
@@ -197,6 +200,33 @@ fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
     }
 }
 
+/// States that the verdict `holds` of a search does not extend to the faults that only episodes inject.
+/// The check is incomplete if the user has named such a fault, and no episode had it.
+fn limit_proof(found: &mut Exploration, table: &FaultTable, case: &Case) {
+    let mut unsearched = table.clone();
+    unsearched
+        .rows
+        .retain(|row| row.fault.is_some_and(FaultKind::needs_episodes));
+    let clause = |row: &FaultRow| {
+        let extent = if row.is_checked() {
+            "only sampled"
+        } else {
+            "not checked"
+        };
+        Some(format!("{}s {extent}", row.fault?))
+    };
+    found
+        .scope
+        .omissions
+        .extend(unsearched.rows.iter().filter_map(clause));
+    if case.live.names_faults
+        && let Some((verdict, advice)) = fault_table::shortfall(&unsearched, &case.bounds)
+    {
+        found.verdict = verdict;
+        found.notes.push(advice);
+    }
+}
+
 /// Derives the verdict of a partial result from `table`, and attaches the table if it says more than
 /// the verdict and the scope do.
 fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Budget) {
@@ -206,6 +236,9 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
         found.notes.extend(advice);
         found.scope.omissions.insert(budget.to_string());
     }
+    if found.verdict == Verdict::Holds {
+        limit_proof(found, &table, case);
+    }
     let is_searched = table.rows[0].orders != Orders::Unsearched;
     if case.live.enqueue.is_some() && is_searched {
         found
@@ -214,7 +247,7 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
             .insert("orders searched with 1 job".to_owned());
     }
     let is_shown = match found.verdict {
-        Verdict::Holds | Verdict::Violated(_) => table.has_contract,
+        Verdict::Holds | Verdict::Violated(_) => table.has_contract || case.bounds.needs_episodes(),
         Verdict::Incomplete(_) => {
             table.rows[0].orders > Orders::Partial || table.rows[0].episodes > 0
         }
@@ -230,7 +263,6 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::fault::FaultKind;
     use rowlock_model::leftover::Leftover;
     use rowlock_reports::Diagnostic;
 
@@ -314,6 +346,29 @@ mod tests {
             stages.interruption = Some("2 s".to_owned());
             assert_eq!(headline("", stages), expected);
         }
+    }
+
+    #[test]
+    fn a_proof_does_not_cover_an_outage() {
+        let keys = "bounds.faults = 'delay,outage'";
+        let proof = || sampled(searched(Verdict::Holds, Leftover::idle_stop()), 1);
+        assert_eq!(
+            headline(keys, proof()),
+            "incomplete: nothing was violated, but no run had an outage"
+        );
+        let mut stages = proof();
+        let episodes = stages.episodes.as_mut().unwrap().found_mut().unwrap();
+        episodes.faults.row(Some(FaultKind::Outage)).episodes = 1;
+        let result = conclude(&case(keys), stages);
+        assert_eq!(result.summary(), "holds");
+        assert!(
+            result
+                .found()
+                .unwrap()
+                .scope
+                .omissions
+                .contains("outages only sampled")
+        );
     }
 
     #[test]

@@ -26,6 +26,13 @@ fn purpose(kinds: &[FaultKind], number: u32) -> (Option<FaultKind>, bool) {
     (turn.map(|turn| kinds[turn]), number <= kinds.len() + 1)
 }
 
+/// Returns the part of `steps` that the sweep of the first of `kinds` gets. An outage counts three
+/// times, because the workers retry throughout it, and many exit and must be started twice.
+fn first_share(kinds: &[FaultKind], steps: u64) -> u64 {
+    let weight = |kind: &FaultKind| if *kind == FaultKind::Outage { 3 } else { 1 };
+    steps / kinds.iter().map(weight).sum::<u64>() * weight(&kinds[0])
+}
+
 /// A series that has run.
 struct Finished {
     attempt: Attempt,
@@ -106,9 +113,19 @@ impl<'a> Episodes<'a> {
         meter: &Meter,
         on_progress: &mut OnProgress<'_>,
     ) {
-        let Ok(runner) = &self.runner else {
-            return;
-        };
+        let series = self.run_series(number, steps, meter, on_progress);
+        self.finished.extend(series);
+    }
+
+    /// Does the work of [`run`](Self::run), but returns the series instead of keeping it.
+    fn run_series(
+        &self,
+        number: u32,
+        steps: u64,
+        meter: &Meter,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Option<Finished> {
+        let runner = self.runner.as_ref().ok()?;
         let (fault, is_sweep) = purpose(&self.case.bounds.faults(), number);
         if let Some(last) = self.finished.last() {
             self.listener.interim(&last.attempt);
@@ -135,29 +152,30 @@ impl<'a> Episodes<'a> {
         let missing = counts
             .map(|counts| counts.missing_steps)
             .filter(|steps| *steps > 0);
-        self.finished.push(Finished {
+        let used = meter.used() - before;
+        Some(Finished {
             attempt,
             share: series.steps,
-            used: meter.used() - before,
-            needed: missing.map(|missing| meter.used() - before + missing),
-        });
+            used,
+            needed: missing.map(|missing| used + missing),
+        })
     }
 
-    /// Runs the sweep. Each kind of fault gets an equal share of the steps that are left, and one whose
+    /// Runs the sweep. Each kind of fault gets a share of the steps that are left, and one whose
     /// share was too small runs again if the others have left enough.
     pub(super) fn sweep(&mut self, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         if !live::has_property(self.case, &self.options) {
             // Only an unhandled error can be found, and the verdict is `vacuous` otherwise.
             return self.run(1, 0, meter, on_progress);
         }
-        let count = self.case.bounds.faults().len() as u32 + 1;
+        let kinds = self.case.bounds.faults();
         self.run(
             1,
             meter.left().min(Budget::DEFAULT_STEPS) / 10,
             meter,
             on_progress,
         );
-        for number in 2..=count {
+        for at in 0..kinds.len() {
             // Shrinking a violation must not take steps from the other rows.
             let left = if self.are_decisive() {
                 meter.left_with_overdraft()
@@ -168,8 +186,8 @@ impl<'a> Episodes<'a> {
                 return;
             }
             self.run(
-                number,
-                left / u64::from(count - number + 1),
+                at as u32 + 2,
+                first_share(&kinds[at..], left),
                 meter,
                 on_progress,
             );
@@ -178,9 +196,12 @@ impl<'a> Episodes<'a> {
             let can_finish = self.finished[at]
                 .needed
                 .is_some_and(|steps| steps <= meter.left());
-            if can_finish && !self.are_decisive() {
-                self.run(at as u32 + 1, meter.left(), meter, on_progress);
-                self.finished.swap_remove(at);
+            if can_finish
+                && !self.are_decisive()
+                && let Some(repeated) =
+                    self.run_series(at as u32 + 1, meter.left(), meter, on_progress)
+            {
+                self.finished[at] = repeated;
             }
         }
     }

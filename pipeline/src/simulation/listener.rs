@@ -43,10 +43,10 @@ impl Stage {
 
     /// Describes a series of episodes with this kind of fault.
     pub(super) fn series(fault: Option<FaultKind>, is_sweep: bool, meter: &Meter) -> Stage {
-        let activity = match fault.map(FaultKind::noun) {
+        let activity = match fault.map(FaultKind::with_article) {
             None => "trying random orders without a fault".to_owned(),
-            Some(noun) if is_sweep => format!("trying a {noun} at each point"),
-            Some(noun) => format!("trying a {noun} at random"),
+            Some(noun) if is_sweep => format!("trying {noun} at each point"),
+            Some(noun) => format!("trying {noun} at random"),
         };
         Stage::new(activity, meter)
     }

@@ -28,6 +28,7 @@ use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
+use rowlock_model::fault::FaultKind;
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
@@ -109,7 +110,13 @@ pub struct ExploreOptions {
 impl ExploreOptions {
     /// Returns the budget of a case with programs.
     pub fn budget(&self, case: &Case) -> Budget {
-        self.budget.unwrap_or(case.live.budget)
+        // Outages and shutdowns restart many workers, which would leave the other kinds too few steps.
+        let has_all_faults =
+            case.bounds.faults() == FaultKind::ALL && !case.has_programs_on_sqlite();
+        let default = Budget::DEFAULT_STEPS + u64::from(has_all_faults) * Budget::DEFAULT_STEPS / 2;
+        self.budget
+            .or(case.live.budget)
+            .unwrap_or(Budget::Steps(default))
     }
 
     /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else

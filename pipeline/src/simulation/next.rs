@@ -61,6 +61,8 @@ pub(super) struct ProgramFacts {
     pub(super) has_producer: bool,
     /// Whether the contract of a job queue is checked, whose table needs a row for each kind of fault.
     pub(super) has_contract: bool,
+    /// Whether the case has a kind of fault that only episodes inject.
+    pub(super) has_unsearched_fault: bool,
     /// Whether the search without a fault has found a violation.
     pub(super) fails_without_fault: bool,
     /// The number of wake-ups for which the search has followed a worker, if it has such a bound.
@@ -136,7 +138,9 @@ fn calls_for_episodes(found: &Exploration, programs: &ProgramFacts) -> bool {
         Some(Wakeups) => true,
         Some(Budget | Endless | Nondeterministic) => programs.can_sample,
         Some(_) => false,
-        None => programs.can_sample && has_left_out(found, IdleStop),
+        None => {
+            programs.can_sample && (programs.has_unsearched_fault || has_left_out(found, IdleStop))
+        }
     }
 }
 

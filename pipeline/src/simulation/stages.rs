@@ -55,6 +55,7 @@ pub(super) fn check(
         episodes: None,
         taken: Vec::new(),
     };
+    check.case.bounds = case.bounds.retaining(|kind| !kind.needs_episodes());
     if !check.needs_loading() {
         return check.run(on_progress);
     }
@@ -470,6 +471,7 @@ impl<'a> Check<'a> {
                 && live::obstacle(case, options).is_none(),
             has_server,
             has_producer: case.live.has_first_job,
+            has_unsearched_fault: self.original.bounds.needs_episodes(),
             has_contract: case.has_contract(),
             wakeups: options.programs.wakeups,
             has_default_delays: case.bounds.delays.is_none(),

@@ -275,8 +275,9 @@ class Explorer:
 
         A ``delay`` pauses a process or slows a reply, so that leases expire and timeouts fire. A
         ``crash`` ends a process at once. A ``drop`` breaks a connection during a statement. A
-        ``kill`` terminates a session on the server. A number is the maximum for one run, and is 1
-        if it is left out. The default is ``"delay"``, or every kind after `handled`.
+        ``kill`` terminates a session on the server. An ``outage`` makes the database unavailable
+        for a while, and a ``shutdown`` sends SIGTERM. A number is the maximum for one run, and is
+        1 if it is left out. The default is ``"delay"``, or every kind after `handled`.
         """
         self._bounds["faults"] = kinds
         return self
@@ -285,8 +286,8 @@ class Explorer:
         """Limits the work of the check. A step is one reply or timer that a process gets.
 
         If the budget does not cover all orders of statements, the best possible verdict is
-        ``no-violation``. The default is 20,000 for `check` and `assert_no_violation`, and 200,000
-        for the other assertions.
+        ``no-violation``. The default is 20,000 for `check` and `assert_no_violation` (30,000 with
+        all kinds of faults), and 200,000 for the other assertions.
         """
         self._keys["budget"] = steps
         return self

@@ -11,7 +11,7 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, TransactionStatus, Value,
     sql_text,
 };
-use rowlock_program::ConnectionId;
+use rowlock_program::{Admission, ConnectionId};
 use tokio::runtime::Runtime;
 
 use super::request::{Frontend, Request, RequestEnd, read_values};
@@ -112,6 +112,10 @@ pub(crate) struct Connection {
     /// Whether the session was terminated while it was idle, and the proxy is hiding that from the
     /// client for now. The client finds out when it sends its next request.
     pub(crate) withholds_termination: bool,
+    /// Whether the client gets no reply for now, because a schedule has delayed it.
+    pub(crate) withholds_reply: bool,
+    /// Whether an outage keeps the client from logging in.
+    pub(crate) admission: Admission,
     pub(crate) held: Option<Request>,
     /// The requests to send after `held`. This queue is used while Rowlock tries a fix for a race,
     /// because a fix can add statements, such as `BEGIN`, around those of the client.

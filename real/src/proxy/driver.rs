@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::client_action::Disruption;
 use rowlock_model::http::Response;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::work;
@@ -61,6 +62,8 @@ pub(crate) enum Input {
     /// Sends nothing, and only waits for whatever the program does next. The first input of a
     /// program is always `Wait`.
     Wait,
+    /// Sends `SIGTERM`, or changes whether new connections are refused.
+    Disrupt(Disruption),
 }
 
 /// The timers that expire while a program waits for a reply, according to a schedule of the simulator.
@@ -642,6 +645,20 @@ impl ProgramDriver {
         }
         let instance = self.instance.as_mut();
         Ok(instance.map(Instance::output).unwrap_or_default())
+    }
+
+    /// Makes the next input start a new instance of the program. That gets another seed, so that it
+    /// does not generate the same UUIDs again.
+    pub(super) fn renew(&mut self, is_in_outage: bool) {
+        self.kill();
+        self.program = self.program.clone().with_server_down(is_in_outage);
+        if let Some(environment) = &mut self.environment {
+            environment.seed = environment.seed.wrapping_add(1 << 40);
+        }
+        self.node = None;
+        self.is_late = false;
+        self.elapsed = Duration::ZERO;
+        self.due_timers = None;
     }
 
     /// Kills the program.

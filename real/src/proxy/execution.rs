@@ -540,6 +540,9 @@ impl<'a> Execution<'a> {
     /// Adds a connection of a process, and returns its index.
     pub(crate) fn add_connection(&mut self, process: usize, peer: ConnectionId) -> usize {
         let mut connection = Connection::new(process, peer);
+        if let Some(instance) = self.members.get_mut(process).and_then(Member::instance_mut) {
+            connection.admission = instance.admit();
+        }
         self.database.dbms.greet(&mut connection);
         self.connections.push(connection);
         self.connections.len() - 1

@@ -12,6 +12,7 @@ mod activity;
 pub(crate) mod connection;
 pub(crate) mod database;
 pub(crate) mod dbms;
+mod disruption;
 pub(crate) mod driver;
 mod dump;
 pub(crate) mod execution;

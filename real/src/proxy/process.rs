@@ -7,13 +7,14 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
 use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, horizon};
-use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
+use rowlock_program::{Admission, ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Event, Step, StepAction, default_isolation};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::connection::{Connection, Running};
 use super::database::Database;
+use super::disruption::fatal_message;
 use super::driver::{Input, ProgramDriver, Reaction, Reuse, WhenIdle};
 use super::execution::{Execution, Observation, Startup};
 use super::http::Server;
@@ -22,7 +23,7 @@ use super::recording::now_micros;
 use super::reports::Reports;
 use super::request::Incoming;
 use super::{Halt, ProxyError, check_interrupt};
-use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
+use crate::postgres::frontend::{PROTOCOL_3_0, encode, frame};
 use crate::postgres::message::{self, Reader};
 
 /// The maximum time to wait for a request from an idle program that has run `LISTEN`. It is short,
@@ -567,6 +568,9 @@ impl Execution<'_> {
         let connection = &mut self.connections[at];
         let process = connection.process;
         let peer = connection.peer;
+        if connection.admission == Admission::Postpone {
+            return Ok(false);
+        }
         // Set the substituted values on every read. The connection of a server that keeps running
         // may have belonged to another process in the previous run.
         connection.frontend.swap = self.policy.swap(process);
@@ -597,14 +601,7 @@ impl Execution<'_> {
             Incoming::Encryption => connection.output.push(b'N'),
             Incoming::Startup(version, parameters) => {
                 if let Err(error) = self.open_backend(at, version, &parameters) {
-                    let fields = [
-                        c_string("SFATAL"),
-                        c_string("VFATAL"),
-                        c_string(&format!("C{}", error.code)),
-                        c_string(&format!("M{}", error.message)),
-                        vec![0],
-                    ];
-                    let bytes = frame(message::ERROR, &fields.concat());
+                    let bytes = fatal_message(&error);
                     self.connections[at].abandon();
                     self.feed(process, Input::Send(peer, bytes.into()), true)?;
                     self.feed(process, Input::Close(peer), true)?;
@@ -637,6 +634,9 @@ impl Execution<'_> {
         version: u32,
         parameters: &[(String, String)],
     ) -> Result<(), DbError> {
+        if let Admission::Reject(error) = &self.connections[at].admission {
+            return Err(error.clone());
+        }
         self.connections[at].version = version;
         self.connections[at].parameters = parameters.to_vec();
         let backend = self.database.dbms.connect(self, at, &[])?;
@@ -667,6 +667,7 @@ impl Execution<'_> {
         if connection.running.is_some()
             || connection.withholds_output
             || connection.withholds_termination
+            || connection.withholds_reply
         {
             return Ok(false);
         }

@@ -108,7 +108,8 @@ struct CaseKeys {
     /// every kind of fault.
     handled: Option<String>,
     /// The amount of work that a check of programs may do, in steps, or `"unlimited"`. A step is
-    /// one reply or timer that a program gets. The default is 20,000. `--budget` overrides it.
+    /// one reply or timer that a program gets. The default is 20,000, or 30,000 if a simulator
+    /// injects all kinds of faults. `--budget` overrides it.
     budget: Option<Budget>,
     /// Whether the search of all orders gets the budget before any random runs do. Set it if only
     /// the verdict `holds` is acceptable. The default is `false`.
@@ -205,8 +206,8 @@ struct Bounds {
     /// the search stays short.
     delays: Option<Bound>,
     /// The faults to inject, such as `"delay,crash=2"`, or `"none"`. The kinds are `delay`,
-    /// `crash`, `drop` and `kill`. It cannot be combined with `delays`, `crashes`, `drops` or
-    /// `kills`.
+    /// `crash`, `drop`, `kill`, `outage` and `shutdown`. It cannot be combined with `delays`,
+    /// `crashes`, `drops` or `kills`.
     faults: Option<String>,
     /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a
     /// process with steps, a server timeout that it sets, such as `lock_timeout`, expires without

@@ -19,7 +19,8 @@ pub struct Live {
     /// How jobs are added. Without that, each episode starts from the setup.
     pub enqueue: Option<Enqueue>,
     /// The amount of work that the check may do.
-    pub budget: Budget,
+    /// It is `None` if the file leaves the choice to Rowlock.
+    pub budget: Option<Budget>,
     /// Whether the exhaustive search gets the budget before any episodes do, because only the verdict
     /// `holds` will satisfy the caller.
     pub searches_first: bool,
@@ -102,7 +103,7 @@ impl Live {
         let seed = table.integer(reader, "seed", 0..=i64::MAX);
         Live {
             enqueue: sql.map(Enqueue::Sql).or(command.map(Enqueue::Command)),
-            budget: budget.unwrap_or_default(),
+            budget,
             searches_first: table.boolean(reader, "search_first").unwrap_or(false),
             seed: seed.map(i64::unsigned_abs),
             ..Live::default()
@@ -121,7 +122,7 @@ impl Live {
         let is_server = |process: &Process| !process.http_requests().is_empty();
         let has_workers =
             processes.iter().any(Process::is_program) && !processes.iter().any(is_server);
-        let has_budget = self.budget != Budget::default() || self.searches_first;
+        let has_budget = self.budget.is_some() || self.searches_first;
         if has_budget && !processes.is_empty() && !processes.iter().any(Process::is_program) {
             let message = "`budget` and `search_first` require a process with a `command`";
             reader.problem(span.clone(), message);

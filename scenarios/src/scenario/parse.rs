@@ -437,7 +437,10 @@ fn check_time_bounds(
     reader: &mut Reader,
 ) {
     let default = Bounds::default();
-    let message = if !processes.iter().any(Process::is_program) {
+    let has_programs = processes.iter().any(Process::is_program);
+    let message = if !has_programs && bounds.needs_episodes() && !table.has("handled") {
+        Some("the faults `outage` and `shutdown` require a process with a `command`")
+    } else if !has_programs {
         bounds.delays.is_some().then_some(
             "`delays` requires a process with a `command`; for steps, use `clock` and `sleeps`",
         )
@@ -754,9 +757,10 @@ fn for_case<T>(
 }
 
 /// The properties that the explorer always checks.
-static BUILT_IN: [rowlock_model::Property; 2] = [
+static BUILT_IN: [rowlock_model::Property; 3] = [
     rowlock_model::Property::Stuck,
     rowlock_model::Property::Failed,
+    rowlock_model::Property::Stalled,
 ];
 
 fn expectation(

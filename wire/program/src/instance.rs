@@ -1,5 +1,6 @@
 //! A running program together with its connections.
 
+mod disruption;
 mod driven;
 mod server_clock;
 mod templates;
@@ -15,6 +16,8 @@ use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
+use self::disruption::Availability;
+pub use self::disruption::{Admission, closing_error};
 use self::driven::Backoff;
 use self::server_clock::ServerClock;
 use self::templates::Origin;
@@ -77,6 +80,7 @@ pub struct Instance {
     http: Option<Client>,
     detector: Detector,
     backoff: Backoff,
+    availability: Availability,
     /// What the program has done that has not been reported to the caller yet. The next `poll`
     /// returns it.
     activities: Vec<Activity>,
@@ -127,6 +131,7 @@ impl Instance {
             services,
             stack_logging,
             has_idle_signal,
+            is_server_down,
             sqlite,
             in_memory: _,
         } = program;
@@ -195,6 +200,7 @@ impl Instance {
             has_virtual_timers,
             network,
             sqlite: sqlite.clone(),
+            is_server_down: *is_server_down,
             may_freeze: matches!(origin, Origin::Candidate(_)),
             ..Config::default()
         };
@@ -205,6 +211,7 @@ impl Instance {
             idle_signal,
             http,
             has_virtual_time,
+            availability: Availability::new(*is_server_down),
             server_clock: has_virtual_timers.then(ServerClock::start),
             database: sqlite
                 .as_ref()
@@ -227,6 +234,7 @@ impl Instance {
             http: None,
             detector: Detector::default(),
             backoff: Backoff::default(),
+            availability: Availability::default(),
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
@@ -387,6 +395,7 @@ impl Instance {
 
     /// Expires the first virtual timer of the idle program. Returns whether it has one.
     fn expire_timer(&mut self) -> bool {
+        self.availability.recent_rejections = 0;
         let supervisor = self.supervisor().filter(|s| s.next_deadline().is_some());
         let has_timer = supervisor.is_some();
         match supervisor {

@@ -82,7 +82,7 @@ pub use http::credential::Credential;
 pub use http::journal::{Entry as JournalEntry, RouteMatch, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
 pub use idle_signal::START_UP_ADVICE;
-pub use instance::{Instance, Templates};
+pub use instance::{Admission, Instance, Templates, closing_error};
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::{
@@ -105,6 +105,7 @@ pub struct Program {
     /// Whether the program can ask to be told when it is idle, so that a polling worker can shut
     /// down. See [`Program::with_idle_signal`].
     has_idle_signal: bool,
+    is_server_down: bool,
     /// The SQLite file that is the program's database, if any, and the index of this program among
     /// those that share the file.
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
@@ -261,6 +262,7 @@ impl Program {
             services: Vec::new(),
             stack_logging: StackLogging::Off,
             has_idle_signal: false,
+            is_server_down: false,
             sqlite: None,
             in_memory: None,
         }
@@ -281,6 +283,14 @@ impl Program {
     #[must_use]
     pub fn with_idle_signal(mut self) -> Program {
         self.has_idle_signal = true;
+        self
+    }
+
+    /// Sets whether the program starts during an outage, so that its connections are refused until
+    /// [`Instance::disrupt`] ends the outage.
+    #[must_use]
+    pub fn with_server_down(mut self, is_down: bool) -> Program {
+        self.is_server_down = is_down;
         self
     }
 
@@ -481,6 +491,15 @@ pub enum Exit {
 }
 
 impl Exit {
+    pub(crate) fn by_signal(number: i32) -> Exit {
+        Exit::Failure(format!("killed by signal {number}"))
+    }
+
+    /// Returns whether `SIGTERM` has ended the program.
+    pub fn is_by_sigterm(&self) -> bool {
+        *self == Exit::by_signal(nix::libc::SIGTERM)
+    }
+
     /// Returns the exit status, or the reason why there is none.
     ///
     /// # Errors

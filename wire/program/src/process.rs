@@ -442,7 +442,7 @@ fn exit_of(status: ExitStatus) -> Exit {
     match (status.code(), status.signal()) {
         (Some(0), _) => Exit::Success,
         (Some(code), _) => Exit::Status(code),
-        (None, Some(signal)) => Exit::Failure(format!("killed by signal {signal}")),
+        (None, Some(signal)) => Exit::by_signal(signal),
         (None, None) => Exit::Failure("unknown exit status".to_owned()),
     }
 }

@@ -23,7 +23,7 @@ use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
 use rowlock_program::{
-    Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, Templates,
+    Activity, Admission, Call, ConnectionId, Environment, Exit, Files, Instance, Program, Templates,
 };
 
 use self::backlog::Backlog;
@@ -162,6 +162,8 @@ struct Link {
     awaits_reply: bool,
     /// Whether the connection ends once the messages received so far have been processed.
     is_ending: bool,
+    /// Whether the connection gets no answer until an outage is over.
+    is_postponed: bool,
 }
 
 /// What Rowlock does once a program has no request outstanding and would sleep.
@@ -215,6 +217,9 @@ pub(super) struct Run {
     events: Vec<Arc<str>>,
     /// Whether the program has sent `LISTEN`.
     listens: bool,
+    /// Whether a fault may have left the program without anything that could wake it. The program
+    /// then counts as asleep instead of hung, so that its jobs show the consequence.
+    pub(super) may_be_stalled: bool,
     /// The program's virtual wall clock, or `None` if the program has the real clocks.
     pub(super) clock: Option<VirtualClock>,
     has_read_clock: bool,
@@ -272,6 +277,7 @@ impl Run {
             names: Vec::new(),
             events: Vec::new(),
             listens: false,
+            may_be_stalled: false,
             clock: virtuality.map(|(clock, _)| clock),
             has_read_clock: false,
             deferred: Deferred::default(),
@@ -413,13 +419,18 @@ impl Run {
         for activity in reaction.activities {
             match activity {
                 Activity::Connected(id) => {
-                    let link = Link {
+                    let admission = self.program.instance_mut().map(Instance::admit);
+                    let mut link = Link {
+                        is_postponed: admission == Some(Admission::Postpone),
                         connection: self.greeting.accept(),
                         session: None,
                         new_request: None,
                         awaits_reply: false,
                         is_ending: false,
                     };
+                    if let Some(Admission::Reject(error)) = admission {
+                        link.connection.reject(error);
+                    }
                     self.links.insert(id, link);
                 }
                 Activity::Data(id, bytes) => {
@@ -444,6 +455,9 @@ impl Run {
     /// program react before it continues, so that the order of events is deterministic.
     fn answer_one(&mut self) -> Result<bool, Stop> {
         for (&id, link) in &mut self.links {
+            if link.is_postponed && !link.is_ending {
+                continue;
+            }
             let mut ends = link.is_ending;
             match link.connection.poll() {
                 Some(Demand::Request(request)) => {

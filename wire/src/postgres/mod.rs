@@ -96,6 +96,8 @@ pub struct Connection {
     demands: VecDeque<Demand>,
     outstanding: Option<(ClientRequest, Purpose)>,
     startup: StartupSettings,
+    /// The error with which to answer the startup message.
+    rejection: Option<DbError>,
     statements: BTreeMap<String, Statement>,
     portals: BTreeMap<String, Portal>,
     /// The remaining statements of a simple query that is executed one statement at a time.
@@ -122,6 +124,7 @@ impl Connection {
             demands: VecDeque::new(),
             outstanding: None,
             startup: StartupSettings::default(),
+            rejection: None,
             statements: BTreeMap::new(),
             portals: BTreeMap::new(),
             script: None,
@@ -468,6 +471,10 @@ impl ClientConnection for Connection {
 
     fn complete(&mut self, reply: &ClientReply) {
         Connection::complete(self, reply);
+    }
+
+    fn reject(&mut self, error: DbError) {
+        self.rejection = Some(error);
     }
 
     fn terminate(&mut self, error: &DbError) {

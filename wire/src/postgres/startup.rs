@@ -175,6 +175,9 @@ impl Connection {
     }
 
     fn start(&mut self, version: u32, mut packet: BytesMut) -> Result<(), DbError> {
+        if let Some(error) = self.rejection.take() {
+            return Err(error);
+        }
         let major = version >> 16;
         let minor = version & 0xffff;
         if major != 3 {

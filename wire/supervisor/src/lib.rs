@@ -45,6 +45,9 @@ const DNS_PORT: u16 = 53;
 /// The settings of a [`Supervisor`].
 #[derive(Clone, Debug, Default)]
 pub struct Config {
+    /// Whether a connection to the database server or to one of its aliases fails with
+    /// `ECONNREFUSED`, up to [`REFUSALS_PER_TIMER`] times in a row.
+    pub is_server_down: bool,
     /// The settings with which the supervisor controls the program's clocks, random numbers and
     /// process IDs, or `None` to leave those alone.
     pub environment: Option<Environment>,
@@ -250,6 +253,10 @@ pub struct Threads {
     pub generation: u64,
 }
 
+/// The number of connections that an outage refuses between two timers of a program. A program that
+/// retries without sleeping would never become idle, so its next connection is left waiting instead.
+pub const REFUSALS_PER_TIMER: u32 = 128;
+
 /// What a program has done so far, or tried to do, that reaches beyond its own processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -271,6 +278,8 @@ pub struct Usage {
     /// For a [server](Listening), maps each hard-coded TCP port that it asked to bind to the port
     /// that it got instead.
     pub moved_ports: BTreeMap<u16, u16>,
+    /// The number of connections that were refused because the [server was down](Config::is_server_down).
+    pub refusals: u64,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a

@@ -153,6 +153,14 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn set_server_down(&self, _: bool) {
+        match self.0 {}
+    }
+
+    pub fn terminate(&self) {
+        match self.0 {}
+    }
+
     pub fn take_wall_clock_read(&self) -> bool {
         match self.0 {}
     }

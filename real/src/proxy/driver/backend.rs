@@ -219,6 +219,7 @@ impl ProgramDriver {
             Input::Close(id) => instance.give(driver::Input::Close(*id)),
             Input::Proceed(thread) => instance.give(driver::Input::Proceed(*thread)),
             Input::Request(title) => instance.give(driver::Input::Request(title)),
+            Input::Disrupt(disruption) => instance.disrupt(*disruption),
             Input::Stop => instance.give(driver::Input::Stop),
             Input::Wake | Input::DueTimers(_) | Input::Wait => {}
         }

@@ -7,6 +7,7 @@
 //! isolation anomalies.
 
 mod differences;
+mod episodes;
 mod producer;
 mod serializable;
 pub(super) mod transcript;
@@ -223,7 +224,7 @@ fn try_confirm(
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points = Vec::from_iter(events.iter().filter_map(Event::preemption_point));
-    let evidence = evidence(violation);
+    let evidence = evidence(case, violation);
     let needs_endless_run = evidence == Evidence::Outcomes
         && matches!(
             violation.property.guarantee(),
@@ -425,10 +426,11 @@ fn policy(counterexample: SimulatedViolation<'_>, mode: Mode) -> Policy {
             ..Unscheduled::default()
         },
         // A timer must not fire on its own while its program is paused.
-        controls_timers: events
-            .iter()
-            .any(|e| is_wake(e) || matches!(e.choice, Choice::Advance(_)))
-            || violation.property == Property::Stuck
+        controls_timers: events.iter().any(|e| {
+            is_wake(e)
+                || episodes::disruption(e).is_some()
+                || matches!(e.choice, Choice::Advance(_))
+        }) || violation.property == Property::Stuck
             || stops_when_idle,
         withholds_idle_signal: !stops_when_idle,
         seeds: counterexample.seeds(),
@@ -486,8 +488,10 @@ fn is_handshake(event: &Event) -> bool {
         .any(|statement| statement.is(ProtocolStep::Connect))
 }
 
-fn evidence(violation: &Violation) -> Evidence {
+fn evidence(case: &Case, violation: &Violation) -> Evidence {
     match violation.property.guarantee() {
+        // No finite run shows that a job is never done.
+        _ if episodes::is_lost_job(case, violation) => Evidence::Outcomes,
         Some(Guarantee::Serializable) => Evidence::Property,
         Some(guarantee) if !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
         _ => Evidence::Property,
@@ -554,14 +558,37 @@ fn attempt<'a>(
         killed: BTreeSet::new(),
         differences: &mut differences,
         ends_idle: false,
-        restarted: Vec::new(),
+        slowed: BTreeSet::new(),
     };
     let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
+    for event in events {
+        if let Some(ClientAction::Enqueue(job)) = event.action() {
+            checks.expect_job(*job);
+        }
+    }
+    if violation.property == Property::Stalled {
+        let reason = follower.refute_stall(&mut checks)?;
+        drop(follower);
+        return Ok(Attempt {
+            is_violated: reason.is_none(),
+            reason,
+            is_undecided: true,
+            expired_hold: None,
+            rejected: None,
+            differences,
+        });
+    }
     for number in 0..events.len() {
         if is_violated || !follower.follow_paced(number, &mut pacer)? {
             break;
         }
         is_violated = checks.after_step(&mut follower.run)?.is_some();
+    }
+    if episodes::is_lost_job(case, violation) && follower.finish_jobs(&mut checks)? {
+        follower.differences.diverge(
+            events.len() - 1,
+            "the workers went on to finish the job".to_owned(),
+        );
     }
     let programs_wait = |e: &Event| {
         is_wake(e)
@@ -577,7 +604,7 @@ fn attempt<'a>(
     let mut reason = None;
     let mut history = None;
     let mut rejected = None;
-    if !is_violated && evidence(violation) == Evidence::Property {
+    if !is_violated && evidence(case, violation) == Evidence::Property {
         let needs_end = is_judged(violation) || is_serializable;
         let mut end = follower.drain(&mut checks)?;
         if let End::Finished = end
@@ -695,9 +722,8 @@ struct Follower<'a, 'b> {
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
     ends_idle: bool,
-    /// The indexes of the processes that the schedule restarts after they have ended. A run on a
-    /// real server never restarts a program, so their later events are skipped.
-    restarted: Vec<usize>,
+    /// The processes whose next reply the schedule delays.
+    slowed: BTreeSet<usize>,
 }
 
 /// The result of looking for the request of a real program that corresponds to a statement in the
@@ -732,7 +758,7 @@ impl Follower<'_, '_> {
         if let (Choice::Step(id, _), Some(ClientAction::Receive(title))) = (event.choice, action) {
             return self.follow_arrival(number, usize::from(id.0), title);
         }
-        if self.follow_live(event)? {
+        if self.follow_live(number)? {
             return Ok(true);
         }
         let session = self.sessions.get(&event.actor).copied();
@@ -785,43 +811,6 @@ impl Follower<'_, '_> {
             (_, _, None) => {}
         }
         Ok(true)
-    }
-
-    /// Handles the events that occur only in the schedules of workers that never exit (the live
-    /// mode): adding a job, delaying a reply, and restarting a worker. Returns whether `event` is
-    /// one of them.
-    fn follow_live(&mut self, event: &Event) -> Result<bool, Halt> {
-        let Choice::Step(id, _) = event.choice.uninterrupted() else {
-            return Ok(false);
-        };
-        let process = usize::from(id.0);
-        if process < self.run.members.len() {
-            // These events cannot be imitated, and are skipped: the proxy passes on every reply at
-            // once, and never restarts a program.
-            let is_network = matches!(
-                event.action(),
-                Some(ClientAction::HoldReply | ClientAction::DeliverReply)
-            );
-            let has_ended = self.run.members[process].phase == Phase::Ended;
-            if has_ended && late_start(event).is_some() {
-                self.restarted.push(process);
-            }
-            return Ok(is_network || self.restarted.contains(&process));
-        }
-        // An index beyond the processes of the case denotes the producer that adds the jobs. Its
-        // statements are sent through the proxy's own session.
-        let statements = event.statement.iter();
-        for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
-            let dialect = self.run.database.dbms.dialect();
-            let sql = producer::with_untyped_strings(&statement.sql, &statement.args, dialect);
-            let result = self.run.observer.query(&sql, &statement.args);
-            result.map_err(|error| {
-                Halt::Limit(format!(
-                    "Rowlock could not repeat a statement that adds a job: {error}"
-                ))
-            })?;
-        }
-        self.run.settle().map(|()| true)
     }
 
     /// Some counterexamples need a statement to run with a cached plan. This makes every connection
@@ -1031,6 +1020,8 @@ impl Follower<'_, '_> {
         if self.killed.remove(&self.events[number].actor) {
             self.run.kill_session(at)?;
         }
+        let connection = &mut self.run.connections[at];
+        connection.withholds_reply |= self.slowed.remove(&connection.process);
         let awaits_route = self.is_routed_later(number);
         self.run.connections[at].awaits_route = awaits_route;
         if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
@@ -1185,9 +1176,8 @@ impl Follower<'_, '_> {
         self.differences.compare_outcome(number, actual, earlier);
     }
 
-    /// Lifts all pauses after the schedule has been followed, and lets the processes continue until
-    /// they finish, violate a property, get stuck or run out of time.
-    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
+    /// Releases everything that the schedule has held back, such as reports and paused statements.
+    fn lift_pauses(&mut self) -> Result<(), Halt> {
         self.run.suspended.resume(|_| true);
         self.run.holds_reports = false;
         for process in 0..self.run.members.len() {
@@ -1198,10 +1188,17 @@ impl Follower<'_, '_> {
             self.run.connections[at].is_racing = false;
             self.run.connections[at].awaits_route = false;
             self.run.connections[at].withholds_termination = false;
+            self.run.connections[at].withholds_reply = false;
             self.pauses.select(&self.run, at, None)?;
             self.pauses.proceed(&mut self.run, at)?;
         }
-        self.run.settle()?;
+        self.run.settle()
+    }
+
+    /// Lifts all pauses after the schedule has been followed, and lets the processes continue until
+    /// they finish, violate a property, get stuck or run out of time.
+    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
+        self.lift_pauses()?;
         let start = Instant::now();
         for turn in 0.. {
             if let Some(breach) = checks.after_step(&mut self.run)? {

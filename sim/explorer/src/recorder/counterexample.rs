@@ -206,7 +206,7 @@ impl GlobalState {
             Property::Guarantee(Guarantee::NoLeak) => PropertyInput::Leak,
             Property::Failed => PropertyInput::Failure,
             Property::Stuck => PropertyInput::Waits,
-            Property::Guarantee(_) | Property::Panic => PropertyInput::Other,
+            Property::Guarantee(_) | Property::Panic | Property::Stalled => PropertyInput::Other,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
-use rowlock_model::client_action::ClientAction;
+use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::program::coarse_time;
 use rowlock_model::{
@@ -312,9 +312,28 @@ impl SimHost {
         RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
     }
 
-    /// Waits until the live mode starts this instance of a worker.
-    pub async fn await_start(&self) {
-        RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
+    /// Tells the scheduler of the live mode that an outage has refused `count` more connections.
+    #[doc(hidden)]
+    pub fn note_refusals(&self, count: u64) {
+        self.emit(super::REFUSALS_EVENT, &[Value::Int(count as i64)]);
+    }
+
+    /// Tells the scheduler of the live mode that `SIGTERM` has ended the program at once.
+    #[doc(hidden)]
+    pub fn note_unhandled_signal(&self) {
+        self.emit(super::UNHANDLED_SIGNAL_EVENT, &[]);
+    }
+
+    /// Waits until the live mode starts this instance of a worker. Returns
+    /// [`Disruption::StartWithoutServer`] if that happens during an outage.
+    pub async fn await_start(&self) -> Option<Disruption> {
+        let disruption = Disruption::StartWithoutServer;
+        let starts = [
+            ClientAction::WaitForSignal("".into()),
+            ClientAction::Disrupt(disruption),
+        ];
+        let chosen = self.perform_one("fault", &starts).await;
+        (chosen == Some(1)).then_some(disruption)
     }
 
     /// Asks the scheduler of the live mode to restart this process after it has exited.

@@ -30,3 +30,10 @@ pub(crate) const RESTART_EVENT: &str = "restart";
 /// The event by which the process that adds jobs in the live mode says that it has failed. Its value
 /// is the reason.
 pub(crate) const PRODUCER_FAILURE_EVENT: &str = "producer failure";
+
+/// The event by which a worker in the live mode says that an outage has refused its connections. Its
+/// value is their number.
+pub(crate) const REFUSALS_EVENT: &str = "refusals";
+
+/// The event by which a worker in the live mode says that `SIGTERM` has ended its program at once.
+pub(crate) const UNHANDLED_SIGNAL_EVENT: &str = "unhandled signal";

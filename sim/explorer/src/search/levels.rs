@@ -12,7 +12,7 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
-use rowlock_model::scope::{DelayLevel, duration_text};
+use rowlock_model::scope::{DelayLevel, EQUAL_CLOCKS, duration_text};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{Property, work};
 
@@ -198,10 +198,31 @@ impl ActiveExploration {
             later.retain(|new| new.kind == LeftoverKind::Timers && !last.leftovers.contains(new));
             last.add_leftovers(later);
         }
+        if self.assumes_equal_clocks() {
+            found
+                .as_mut()
+                .scope
+                .omissions
+                .insert(EQUAL_CLOCKS.to_owned());
+        }
         // The search is repeated for each alternative query plan. With delays, that would be too
         // expensive.
         self.global.set_delays(0);
         Ok(found)
+    }
+
+    /// Returns whether all processes have the same clock, although a difference could matter: the SQL
+    /// compares times and a program sends its own, or a program makes decisions with its time.
+    fn assumes_equal_clocks(&self) -> bool {
+        let usage = self.global.db.usage_summary();
+        let compares_times = usage.time_uses.inspects_timestamps || usage.compares_clock;
+        let mut uses = self.programs().map(ExternalProgram::time_use);
+        self.global
+            .config
+            .actors
+            .iter()
+            .all(|actor| actor.skew_micros == 0)
+            && uses.any(|time| time.measures_time || (time.sends_times && compares_times))
     }
 
     /// Runs `search` with `level` delays, and repeats it for as long as it passes and its new runs

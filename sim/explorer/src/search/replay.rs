@@ -15,6 +15,7 @@ use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::recorder::Recorder;
 use crate::runtime::{RequestOrigin, response_outcome};
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::live::OUTAGE_START_REQUEST;
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::NodeId;
 
@@ -214,7 +215,7 @@ impl GlobalState {
             }
             histories.push(self.state.monitor_states.clone());
             // A program that starts late has not printed anything before.
-            if let Choice::Step(process, RequestId(START_REQUEST)) = choice {
+            if let Choice::Step(process, RequestId(START_REQUEST | OUTAGE_START_REQUEST)) = choice {
                 visited.retain(|(owner, _)| *owner != process.0);
             }
             visited.extend(&self.effects.entered);

@@ -18,6 +18,7 @@ use super::global::{
 };
 use super::hash::digest_of;
 use super::learned::Fact;
+use super::live::OUTAGE_START_REQUEST;
 use super::object::{ExplorerObject, Fault};
 use super::programs::START_REQUEST;
 use super::trie::{Action, NodeId};
@@ -285,8 +286,8 @@ impl GlobalState {
 
     #[inline(never)]
     fn step(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
-        if self.config.is_live && request == START_REQUEST {
-            return self.start_worker(process);
+        if self.config.is_live && matches!(request, START_REQUEST | OUTAGE_START_REQUEST) {
+            return self.start_worker(process, request == OUTAGE_START_REQUEST);
         }
         if self.config.has_programs {
             self.begin_step(process, request);

@@ -1,12 +1,12 @@
-//! The choices that only the live mode has: starting a worker, adding a job and holding back a
-//! reply. The live mode checks workers that never exit, by running them under random schedules and
-//! faults.
+//! The choices that only the live mode has: starting a worker, adding a job, holding back a reply,
+//! and the stages of an outage or a shutdown. The live mode checks workers that never exit, by
+//! running them under random schedules and faults.
 //!
 //! `GlobalState::choices` lists none of these choices, so only the scheduler of the live mode, or a
 //! replay of its schedule, makes them. No bound on faults applies in this mode, and the clock can
 //! advance by any amount.
 
-use rowlock_model::client_action::ClientAction;
+use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
@@ -14,6 +14,17 @@ use super::global::{ClientState, Connection, GlobalState, PathAbort, Phase, Proc
 use super::programs::START_REQUEST;
 use super::trie::{Action, Node, Pending};
 use crate::runtime::{HostResponse, ProcessInput};
+
+/// Like `START_REQUEST`, for a worker that starts while an outage refuses its connections.
+pub(crate) const OUTAGE_START_REQUEST: u32 = START_REQUEST - 1;
+
+/// Returns whether only the scheduler of the live mode performs an action.
+pub(super) fn is_unlisted(action: &ClientAction) -> bool {
+    matches!(
+        action,
+        ClientAction::Enqueue(_) | ClientAction::HoldReply | ClientAction::Disrupt(_)
+    )
+}
 
 /// Returns whether a pending request is work that the program has initiated, such as a statement, a
 /// new connection, a reported event or a call to a service. Sleeps and other waits are not.
@@ -91,8 +102,12 @@ impl GlobalState {
             && activities(self.node(process)) == activities(before)
     }
 
-    fn start_request(&self, process: usize) -> Option<u32> {
-        let is_start = |action: &ClientAction| matches!(action, ClientAction::WaitForSignal(_));
+    fn start_request(&self, process: usize, is_in_outage: bool) -> Option<u32> {
+        let is_start = |action: &ClientAction| match action {
+            ClientAction::WaitForSignal(_) => !is_in_outage,
+            ClientAction::Disrupt(Disruption::StartWithoutServer) => is_in_outage,
+            _ => false,
+        };
         match self.local_step(process, is_start)? {
             Choice::Step(_, request) => Some(request.0),
             _ => None,
@@ -109,7 +124,7 @@ impl GlobalState {
         };
         let can_start = match self.state.processes[process].phase {
             _ if !self.config.actors[process].is_external => false,
-            Phase::Running => self.start_request(process).is_some(),
+            Phase::Running => self.start_request(process, false).is_some(),
             Phase::Done | Phase::Crashed => self.state.connections.iter().enumerate().all(is_gone),
         };
         let start = Choice::Step(ProcessId(process as u8), RequestId(START_REQUEST));
@@ -119,7 +134,11 @@ impl GlobalState {
     /// Starts a worker, or restarts it with fresh sessions if it has exited or crashed. This
     /// applies the choice that [`worker_start`](Self::worker_start) returns.
     #[cold]
-    pub(super) fn start_worker(&mut self, process: usize) -> Result<(), PathAbort> {
+    pub(super) fn start_worker(
+        &mut self,
+        process: usize,
+        is_in_outage: bool,
+    ) -> Result<(), PathAbort> {
         let old = self.state.processes[process];
         if old.phase != Phase::Running {
             self.renew_connections(process)?;
@@ -127,7 +146,12 @@ impl GlobalState {
             self.set_process(process, ProcessState { phase, ..old });
             self.enter(process, self.config.initial_nodes[process])?;
         }
-        let request = self.start_request(process).expect("it awaits its start");
+        let request = self
+            .start_request(process, is_in_outage)
+            .expect("it awaits its start");
+        if is_in_outage {
+            self.record_request(process, request);
+        }
         let start = ProcessInput::Response(request, HostResponse::Performed);
         self.deliver(process, start)
     }
@@ -156,17 +180,18 @@ impl GlobalState {
 
     /// Returns whether the live mode can apply `choice` in the current state. `enabled` has the
     /// choices that `GlobalState::choices` lists. In addition to those, the live mode can advance
-    /// the clock, start a worker, add a job and hold back a reply.
+    /// the clock, start a worker, add a job, hold back a reply and disrupt a worker. A disruption can
+    /// involve a crash or a terminated session even if the bounds allow neither.
     pub(crate) fn is_live_choice(&self, choice: Choice, enabled: &[Choice]) -> bool {
-        let is_unlisted = matches!(
-            self.action_of(choice),
-            Some(Action::Local(
-                ClientAction::Enqueue(_) | ClientAction::HoldReply
-            ))
-        );
+        let is_unlisted =
+            matches!(self.action_of(choice), Some(Action::Local(action)) if is_unlisted(action));
         match choice {
             Choice::Advance(by) => by > 0,
-            Choice::Step(process, RequestId(START_REQUEST)) => {
+            Choice::Crash(process) => {
+                self.state.processes[usize::from(process.0)].phase == Phase::Running
+            }
+            Choice::Kill(session) => self.is_connected(session.0.into()),
+            Choice::Step(process, RequestId(START_REQUEST | OUTAGE_START_REQUEST)) => {
                 self.worker_start(process.0.into()).is_some()
             }
             _ => is_unlisted || enabled.contains(&choice.uninterrupted()),

@@ -34,7 +34,7 @@ pub(crate) mod graph;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod learned;
-mod live;
+pub(crate) mod live;
 mod lookahead;
 pub(crate) mod monitor;
 pub(crate) mod object;

@@ -2,6 +2,7 @@
 //! or a slow reply. Such an exit is treated like a crash, and not as a bug of the worker.
 
 use rowlock_model::ErrorClass;
+use rowlock_model::client_action::Disruption;
 
 use crate::explore::tokens::SECOND;
 
@@ -9,8 +10,7 @@ use crate::explore::tokens::SECOND;
 const SHORTEST_TIMEOUT: i64 = SECOND;
 
 /// The time that a program has for shutting down after a fault, in microseconds. A program that
-/// still sends statements after that has recovered from the fault. Process managers allow 10 to 90
-/// seconds.
+/// still sends statements after that is not shutting down. Process managers allow 10 to 90 seconds.
 const SHUTDOWN_PERIOD: i64 = 90 * SECOND;
 
 /// The recent timeout and lost connection of a worker, if any, from which it has not recovered.
@@ -20,11 +20,35 @@ const SHUTDOWN_PERIOD: i64 = 90 * SECOND;
 pub(super) struct Excuse {
     timed_out_at: Option<i64>,
     disconnected_at: Option<i64>,
+    /// Whether the worker has lost a connection, and has not shown since that it handles jobs again.
+    /// For example, a pool may hand out its broken connection only when the next job arrives.
+    is_in_doubt: bool,
+    /// Whether the worker has got `SIGTERM`, after which it may exit with any status.
+    pub(super) is_terminated: bool,
 }
 
 impl Excuse {
     pub(super) fn applies(&self) -> bool {
-        self.timed_out_at.is_some() || self.disconnected_at.is_some()
+        self.timed_out_at.is_some() || self.is_in_doubt || self.is_terminated
+    }
+
+    pub(super) fn note_disruption(&mut self, disruption: Disruption, now: i64) {
+        if disruption == Disruption::Terminate {
+            self.is_terminated = true;
+        } else {
+            self.note_disconnect(now);
+        }
+    }
+
+    fn note_disconnect(&mut self, now: i64) {
+        self.disconnected_at = Some(now);
+        self.is_in_doubt = true;
+    }
+
+    /// Notes that the worker has reported an event, called a service or changed rows. That shows its
+    /// recovery, unless the worker may only be finishing its last job before it exits.
+    pub(super) fn note_work(&mut self) {
+        self.is_in_doubt &= self.disconnected_at.is_some();
     }
 
     /// Notes that the request sent at `sent_at` is still unanswered at `now`. That counts as a
@@ -46,7 +70,7 @@ impl Excuse {
                 self.timed_out_at = self.timed_out_at.filter(is_recent);
                 self.disconnected_at = self.disconnected_at.filter(is_recent);
             }
-            Some(ErrorClass::ConnectionLost) => self.disconnected_at = Some(now),
+            Some(ErrorClass::ConnectionLost) => self.note_disconnect(now),
             // "Current transaction is aborted" is only a consequence of an earlier error.
             Some(ErrorClass::TransactionAborted) => {}
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
@@ -83,12 +107,15 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_goes_on_loses_its_excuse() {
+    fn a_program_that_handles_a_later_job_loses_its_excuse() {
         let mut excuse = Excuse::default();
         excuse.note_reply(0, Some(ErrorClass::ConnectionLost), 0);
         excuse.note_reply(SECOND, None, SECOND);
+        excuse.note_work();
         assert!(excuse.applies());
         excuse.note_reply(SHUTDOWN_PERIOD, None, SHUTDOWN_PERIOD);
+        assert!(excuse.applies());
+        excuse.note_work();
         assert!(!excuse.applies());
     }
 }

@@ -12,7 +12,9 @@ use std::time::Duration;
 use rowlock_engine::protocol::ClientReply;
 use rowlock_engine::splitmix;
 use rowlock_explorer::runtime::RequestOrigin;
+use rowlock_model::ErrorClass;
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::client_action::Disruption;
 use rowlock_model::leftover::Leftover;
 use rowlock_program::{Files, Program, seed};
 
@@ -50,6 +52,20 @@ pub(super) enum Input {
     Response(usize),
     /// The number of a job, on the standard input of a producer.
     Job(u32),
+    Disruption(Disruption),
+}
+
+impl Input {
+    /// Returns whether the input belongs to an outage or a shutdown, or reports a lost connection.
+    fn is_fault(&self) -> bool {
+        match self {
+            Input::Reply(_, reply) | Input::Notification(_, reply) => {
+                let error = reply.response.error();
+                error.is_some_and(|error| error.class == ErrorClass::ConnectionLost)
+            }
+            input => matches!(input, Input::Disruption(_)),
+        }
+    }
 }
 
 /// An input and the program's reaction to it.
@@ -67,6 +83,10 @@ pub(super) struct Step {
     pub(super) is_catching_up: bool,
     /// Whether the program has yet to read the last [`Input::Job`].
     pub(super) has_unread_job: bool,
+    /// How many attempts to connect have failed in this step because of an outage.
+    pub(super) refusals: u64,
+    /// Whether the input is `SIGTERM`, and has ended the program at once.
+    pub(super) is_unhandled_signal: bool,
 }
 
 /// One run of a worker or producer, with its steps since its start.
@@ -100,6 +120,9 @@ pub(super) struct Histories {
     pub(super) ends_by_itself: bool,
     /// Whether the server has ended a session of the running program in some run.
     pub(super) has_lost_session: bool,
+    /// Whether the series has had an outage. The program learns at once of the sessions that an outage
+    /// ends, so those do not count for `has_lost_session`.
+    pub(super) has_outage: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
     pub(super) denials: Denials,
@@ -115,8 +138,10 @@ fn deliver(
     if *input != Input::Start {
         run.set_time(time);
     }
+    run.may_be_stalled |= input.is_fault();
     match input {
         Input::Start => {}
+        Input::Disruption(disruption) => run.disrupt(*disruption),
         Input::Job(job) => run.request_job(*job)?,
         Input::Timer => return run.expire_due_timers(time, limits),
         Input::Notification(session, reply) => run.notify(*session, reply),
@@ -149,6 +174,7 @@ impl Histories {
             runs: 0,
             ends_by_itself: false,
             has_lost_session: false,
+            has_outage: false,
             cutoff: None,
             denials: Denials::default(),
         }
@@ -184,6 +210,8 @@ impl Histories {
             match &step.input {
                 Input::Reply(session, reply) => transcript.add_reply(*session, reply),
                 Input::Notification(session, reply) => transcript.add_notification(*session, reply),
+                // A debugged program gets no outage or signal, so its replies end here.
+                Input::Disruption(_) => break,
                 Input::Start | Input::Timer | Input::Response(_) | Input::Job(_) => {}
             }
             transcript.add_behavior(&step.behavior);
@@ -206,6 +234,7 @@ impl Histories {
             denials,
         )?;
         run.ignores_cancels = true;
+        run.may_be_stalled = run.is_in_outage();
         // A worker that stopped would not get the jobs of later episodes.
         run.when_idle = WhenIdle::Sleep;
         Ok(run)
@@ -266,9 +295,18 @@ impl Histories {
     ) -> Option<StepId> {
         let mut run = self.histories[history].run.take()?;
         let limits = &self.client.limits;
+        // A new program runs before its first input, and may have been refused already.
+        let earlier_refusals = if input == Input::Start {
+            0
+        } else {
+            run.refusals()
+        };
         let behavior = deliver(&mut run, (&input, exchange.as_ref()), time, limits);
         let behavior = behavior.inspect_err(|stop| self.cut_off(stop)).ok()?;
         let step = Step {
+            refusals: run.refusals() - earlier_refusals,
+            is_unhandled_signal: input == Input::Disruption(Disruption::Terminate)
+                && run.is_ended_by_sigterm(),
             input,
             time,
             exchange,

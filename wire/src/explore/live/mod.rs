@@ -144,7 +144,8 @@ impl LiveProgram for Shared {
     }
 
     fn note_lost_session(&self) {
-        self.0.borrow_mut().has_lost_session = true;
+        let mut histories = self.0.borrow_mut();
+        histories.has_lost_session |= !histories.has_outage;
     }
 
     fn forget(&self) {

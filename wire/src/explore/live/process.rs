@@ -12,8 +12,9 @@ use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::ClientReply;
 use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{Worker, output_tail};
-use rowlock_model::client_action::ClientAction;
+use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::program::{CALL_STEP, WAKE_STEP};
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{Host, Session, Value};
 use rowlock_program::{Exit, Program};
 
@@ -32,6 +33,15 @@ use crate::explore::waiting::{cut_off, notification};
 /// server's clock is never behind a timestamp that the program has sent.
 const READING_MICROS: u32 = 1_000;
 
+/// The disruptions that the scheduler can apply to a worker whenever that waits.
+const DISRUPTIONS: [Disruption; 5] = [
+    Disruption::ServerStops,
+    Disruption::ServerFails,
+    Disruption::ServerStarts,
+    Disruption::ServerIsReady,
+    Disruption::Terminate,
+];
+
 type Reply = (usize, SimSession, Arc<ClientReply>);
 
 /// The event that ends a wait of a program.
@@ -45,13 +55,14 @@ enum Arrival {
     Timer,
     /// The scheduler asks a producer for the job with this number.
     Job(u32),
+    Disruption(Disruption),
 }
 
 /// How a run has ended.
 struct Ending {
     exit: Exit,
-    /// Whether the program had just lost a connection or timed out. Its exit is then treated like a
-    /// crash, and not as a bug.
+    /// Whether the program had lost a connection, timed out or got `SIGTERM`. Its exit is then
+    /// treated like a crash, and not as a bug.
     is_excused: bool,
     /// The last part of the program's output.
     output: String,
@@ -83,18 +94,24 @@ pub(super) async fn work(
 ) -> Ended {
     let session = worker.session();
     let host = &worker.host;
-    host.await_start().await;
+    let disruption = host.await_start().await;
+    let mut excuse = Excuse::default();
+    if let Some(disruption) = disruption {
+        excuse.note_disruption(disruption, host.tick(0));
+    }
     let client = histories.borrow().client.clone();
     let instance = instance_number(host, &client.name);
+    let program = client.program.with_server_down(disruption.is_some());
     let first = histories
         .borrow_mut()
-        .start(client.program, instance, host.tick(0));
-    let ending = follow(histories, host, first, BTreeMap::from([(0, session)]), None)
+        .start(program, instance, host.tick(0));
+    let sessions = BTreeMap::from([(0, session)]);
+    let ending = follow(histories, host, first, sessions, &mut excuse, None)
         .await
         .expect("only a producer can stall");
     let was_known_to_end = first.is_some_and(|id| histories.borrow().was_known_to_end(id));
     histories.borrow_mut().ends_by_itself |= ending.exit == Exit::Success && !ending.is_excused;
-    if ending.needs_restart(was_known_to_end) {
+    if excuse.is_terminated || ending.needs_restart(was_known_to_end) {
         host.request_restart();
     }
     let is_accepted = may_fail || ending.is_excused;
@@ -119,7 +136,16 @@ pub(super) async fn produce(
         let first = histories
             .borrow_mut()
             .start(program, job.into(), host.tick(0));
-        let ending = follow(histories, host, first, BTreeMap::new(), Some(&mut producer)).await;
+        let excuse = &mut Excuse::default();
+        let ending = follow(
+            histories,
+            host,
+            first,
+            BTreeMap::new(),
+            excuse,
+            Some(&mut producer),
+        )
+        .await;
         job = producer.job;
         match job_after_run(&producer, ending) {
             Ok(next) if next == job => {}
@@ -189,6 +215,7 @@ async fn follow(
     host: &SimHost,
     mut next: Option<StepId>,
     mut idle: BTreeMap<usize, SimSession>,
+    excuse: &mut Excuse,
     mut producer: Option<&mut Producer>,
 ) -> Result<Ending, Stalled> {
     let mut in_flight = FuturesUnordered::new();
@@ -201,7 +228,6 @@ async fn follow(
     let mut holds_next = false;
     let mut calls = Vec::<RecordedCall>::new();
     let mut listening = BTreeSet::new();
-    let mut excuse = Excuse::default();
     let mut output = String::new();
     loop {
         let Some(id) = next else {
@@ -215,6 +241,15 @@ async fn follow(
         host.print(&behavior.output);
         if !behavior.output.is_empty() {
             output.clone_from(&behavior.output);
+        }
+        if step.refusals > 0 {
+            host.note_refusals(step.refusals);
+        }
+        if step.is_unhandled_signal {
+            host.note_unhandled_signal();
+        }
+        if !behavior.events.is_empty() || !behavior.calls.is_empty() {
+            excuse.note_work();
         }
         for line in &behavior.events {
             report(host, Arc::clone(line)).await;
@@ -272,6 +307,10 @@ async fn follow(
             let hold = perform(host, "network", hold).map(|_| Arrival::Hold);
             let release = perform(host, "network", release).map(|_| Arrival::HeldReply);
             let call = perform(host, CALL_STEP, made.collect()).map(Arrival::Call);
+            let disruptions = DISRUPTIONS.into_iter().filter(|_| producer.is_none());
+            let disruptions = disruptions.map(ClientAction::Disrupt).collect();
+            let disruption =
+                perform(host, "fault", disruptions).map(|at| Arrival::Disruption(DISRUPTIONS[at]));
             let waits = [
                 reply.boxed_local(),
                 hold.boxed_local(),
@@ -284,6 +323,7 @@ async fn follow(
                 await_next_job(host, next_job)
                     .map(Arrival::Job)
                     .boxed_local(),
+                disruption.boxed_local(),
             ];
             let arrival = select_all(waits).await.0;
 
@@ -316,6 +356,21 @@ async fn follow(
                     }
                     break (Input::Notification(at, reply), None);
                 }
+                Arrival::Disruption(disruption) => {
+                    excuse.note_disruption(disruption, now);
+                    if disruption.ends_connections() {
+                        histories.borrow_mut().has_outage = true;
+                        // The scheduler now terminates the sessions that have a request. The program
+                        // gets none of the replies, and its next step closes all sessions.
+                        while let Some(reply) = in_flight.next().await {
+                            held.push_back(reply);
+                        }
+                        idle.extend(held.drain(..).map(|(at, session, _)| (at, session)));
+                        holds_next = false;
+                        sent_at.clear();
+                    }
+                    break (Input::Disruption(disruption), None);
+                }
                 Arrival::Timer => break (Input::Timer, None),
                 Arrival::Job(job) => {
                     if let Some(producer) = &mut producer {
@@ -328,6 +383,10 @@ async fn follow(
             idle.insert(at, session);
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
+            let mut results = reply.response.replies().iter();
+            if results.any(|result| Verb::of_tag(&result.tag).is_write() && result.affected > 0) {
+                excuse.note_work();
+            }
             if let Some(producer) = &mut producer
                 && let Some(request) = requests.remove(&at)
             {

@@ -1,14 +1,52 @@
-//! The inputs that a run gets from the scheduler of the live mode: its timers, and the numbers of jobs.
+//! The inputs that a run gets from the scheduler of the live mode: its timers, the numbers of jobs,
+//! outages and shutdowns.
 
 use std::time::Duration;
 
-use rowlock_program::Instance;
+use rowlock_model::DbError;
+use rowlock_model::client_action::Disruption;
 use rowlock_program::driver::{Pace, SleepLimit};
+use rowlock_program::{Exit, Instance, closing_error};
 
+use super::backlog::Backlog;
 use super::{Behavior, Run};
 use crate::explore::stop::{ProgramLimits, Stop};
 
 impl Run {
+    /// Applies a stage of an outage or of a shutdown to the idle program. An outage also closes the
+    /// connections that the program is not using, so that the error handler of its pool runs.
+    pub(in crate::explore) fn disrupt(&mut self, disruption: Disruption) {
+        if let Some(instance) = self.program.instance_mut() {
+            instance.disrupt(disruption);
+        }
+        for link in self.links.values_mut() {
+            link.is_postponed &= disruption != Disruption::ServerIsReady;
+            if disruption.ends_connections() {
+                let is_busy = std::mem::take(&mut link.awaits_reply);
+                let error = closing_error(disruption, self.greeting.dialect, is_busy);
+                let error = error.unwrap_or_else(|| DbError::connection_lost("the server is down"));
+                link.connection.terminate(&error);
+            }
+        }
+        if disruption.ends_connections() {
+            self.backlog = Backlog::default();
+        }
+    }
+
+    pub(in crate::explore) fn is_in_outage(&self) -> bool {
+        self.instance().is_some_and(Instance::is_in_outage)
+    }
+
+    /// Returns how many attempts of the program to connect have failed because of outages.
+    pub(in crate::explore) fn refusals(&self) -> u64 {
+        self.instance().map_or(0, Instance::refusals)
+    }
+
+    /// Returns whether `SIGTERM` has ended the program, even if its last request is unanswered.
+    pub(in crate::explore) fn is_ended_by_sigterm(&self) -> bool {
+        self.exit.as_ref().is_some_and(Exit::is_by_sigterm)
+    }
+
     /// Asks a producer, the program that adds jobs to the queue, to add a job. It does so by
     /// writing the job's number to the producer's standard input.
     pub(in crate::explore) fn request_job(&mut self, job: u32) -> Result<(), Stop> {

@@ -116,7 +116,12 @@ impl Run {
     pub(super) fn patience(&self) -> Option<Duration> {
         self.clock.as_ref()?;
         match self.time_to_next_timer() {
-            None if !self.listens && !self.instance().is_some_and(Instance::has_stdin) => None,
+            None if !self.listens
+                && !self.may_be_stalled
+                && !self.instance().is_some_and(Instance::has_stdin) =>
+            {
+                None
+            }
             _ if !self.instance().is_some_and(Instance::has_peers) => Some(Duration::ZERO),
             wait => Some(RESPONSE_PATIENCE.min(wait.unwrap_or(Duration::MAX))),
         }

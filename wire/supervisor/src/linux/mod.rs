@@ -295,6 +295,21 @@ impl Supervisor {
         lock(&self.state).clock.set_wall(micros);
     }
 
+    /// Changes [`Config::is_server_down`] for the program's later connections.
+    pub fn set_server_down(&self, is_down: bool) {
+        let mut state = lock(&self.state);
+        state.config.is_server_down = is_down;
+        state.recent_refusals = 0;
+    }
+
+    /// Sends `SIGTERM` to the program's first process, unless that has ended.
+    pub fn terminate(&self) {
+        let mut state = lock(&self.state);
+        if state.exit_status.is_none() && kill(self.leader, Signal::SIGTERM).is_ok() {
+            state.turn.sleepers.note_disturbance(self.leader);
+        }
+    }
+
     /// Returns whether the program has read the wall clock since the last call.
     pub fn take_wall_clock_read(&self) -> bool {
         std::mem::take(&mut lock(&self.state).clock.is_wall_read)

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use super::files::absolute_path;
 use super::listeners::{self, SocketId};
 use super::tracer::{Answer, Call, OnExit, State};
-use crate::{Address, DNS_PORT, Network, Target, sys};
+use crate::{Address, DNS_PORT, Network, REFUSALS_PER_TIMER, Target, sys};
 
 /// Returns the socket address in the arguments of a system call. Returns `None` if the call has no
 /// address, or if that is neither an IP address nor a Unix socket. Fails if the address cannot be
@@ -188,6 +188,14 @@ impl State {
         let (Some(address), Some(network)) = (destination(call)?, &self.config.network) else {
             return Ok(Answer::Proceed);
         };
+        if self.config.is_server_down
+            && self.recent_refusals < REFUSALS_PER_TIMER
+            && leads_to_server(&address, network)
+        {
+            self.recent_refusals += 1;
+            self.usage.refusals += 1;
+            return Err(Errno::ECONNREFUSED);
+        }
         let (access, answer) = match &address {
             Address::Ip(to) => self.check_ip(call, *to, network)?,
             _ => (self.check_unix(call, &address, network), Answer::Proceed),
@@ -392,6 +400,17 @@ impl State {
         processes
             .filter(|pid| self.threads.contains_key(pid))
             .collect()
+    }
+}
+
+/// Returns whether `address` is that of the database server, or an alias for it.
+fn leads_to_server(address: &Address, network: &Network) -> bool {
+    match (address, &network.server) {
+        (Address::Ip(to), Some(Address::Ip(server))) => {
+            let is_alias = network.aliases.contains(&(to.port(), server.port()));
+            is_local(to) && (to.port() == server.port() || is_alias)
+        }
+        (_, server) => server.as_ref() == Some(address),
     }
 }
 

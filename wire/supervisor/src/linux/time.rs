@@ -423,6 +423,7 @@ impl State {
             return;
         };
         Cost::Timer.count();
+        self.recent_refusals = 0;
         let is_in_millis = |tid: Pid| match self.threads[&tid].pending {
             Some((_, OnExit::EndWait(wait))) => matches!(wait.timeout, Timeout::Millis(_)),
             _ => false,

@@ -171,6 +171,8 @@ pub(super) struct State {
     /// [`Supervisor::begin_work`](super::Supervisor::begin_work). Only from then on does a denied
     /// change count as essential to the program's work.
     pub(super) is_working: bool,
+    /// The number of connections that an outage has refused since a timer last expired.
+    pub(super) recent_refusals: u32,
     /// Whether new children of the program's first process are left untraced, so that other
     /// supervisors can attach to them. A fork server needs this.
     pub(super) releases_children: bool,
@@ -251,6 +253,7 @@ impl State {
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
             is_working: false,
+            recent_refusals: 0,
             releases_children: false,
             leaving: BTreeSet::new(),
             exit_status: None,

@@ -7,24 +7,28 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::fault::{FaultTable, Repetition};
+use rowlock_model::fault::{FaultKind, FaultTable, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{DbError, ErrorClass, Property, work};
+use rowlock_model::{DbError, ErrorClass, Property, Value, work};
 
+use super::claims::Claims;
+use super::disruption::{Outage, Shutdown};
+use super::doubts::Doubts;
 use super::evidence::{Evidence, REPETITIONS_MAX};
 use super::places::{self, Place};
 use super::plan::{
-    Arrival, Fault, Injection, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
+    Arrival, Fault, Injection, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
+use super::solo::{SoloStage, Stall};
 use super::statements::Statements;
 use super::submission::{Recovery, Submission};
 use super::sweep::Strike;
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
 use crate::property::check::PropertyChecker;
-use crate::runtime::{EmittedEvent, PRODUCER_FAILURE_EVENT, RESTART_EVENT};
+use crate::runtime::{EmittedEvent, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT};
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
@@ -80,8 +84,8 @@ pub(super) struct InjectedFault {
     /// The index in the path of the statement or event at which the fault was aimed, if that step
     /// was executed just before the fault. It is `None` if the fault came first.
     pub(super) after: Option<usize>,
-    /// The server's time at which the fault was injected, and the time at which it ended if it is a
-    /// pause or a slow reply that is over. Both are in microseconds.
+    /// The server's time at which the fault was injected, and the time at which it ended if it lasts
+    /// for some time and is over. Both are in microseconds.
     pub(super) period: (i64, Option<i64>),
     /// If the fault is a pause or a slow reply, the time at which a worker last reported an event
     /// during it.
@@ -143,6 +147,8 @@ pub(super) struct Deployment {
     /// wait for. It is `None` if no timer was left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
+    pub(super) doubts: Doubts,
+    pub(super) stall: Option<Stall>,
 }
 
 /// The statistics of a series of episodes, and the statements and events that were seen in them, at
@@ -171,6 +177,9 @@ pub(super) struct Tally {
     pub(super) statements: Statements,
     /// The names of the end conditions that were not satisfied at some time in an episode.
     pub(super) unmet: BTreeSet<String>,
+    /// The programs that are known to finish jobs, because a step of theirs has satisfied the end
+    /// conditions. Each is given by its index among the process specifications.
+    pub(super) handlers: BTreeSet<usize>,
 }
 
 /// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
@@ -188,6 +197,15 @@ pub(super) struct Episode<'a> {
     /// When the last job arrived, or the episode began.
     pub(super) last_arrival: i64,
     pub(super) delay: Option<Delay>,
+    pub(super) outage: Option<Outage>,
+    pub(super) shutdown: Option<Shutdown>,
+    /// A fault that has reached its place and strikes at the [next wait](Moment::NextWait), with its
+    /// worker and the index in the path of the step at that place.
+    pub(super) postponed: Option<(Fault, usize, Option<usize>)>,
+    pub(super) solo_stage: Option<SoloStage>,
+    pub(super) claims: Claims,
+    /// Whether a worker has satisfied the end conditions since [`check_end`](Self::check_end) last ran.
+    pub(super) has_finished_jobs: bool,
     /// The fault that is planned for this episode, or `None` once it has been injected.
     pub(super) fault: Option<Fault>,
     /// The time at which a worker starts [late](Fault::has_late_rival).
@@ -199,7 +217,7 @@ pub(super) struct Episode<'a> {
     favored: Option<usize>,
     /// The number of jobs that earlier episodes have added.
     earlier_jobs: u32,
-    sampler: Sampler,
+    pub(super) sampler: Sampler,
 }
 
 impl Deployment {
@@ -229,6 +247,13 @@ impl Deployment {
         Some(*due)
     }
 
+    /// Returns the kind of the latest fault.
+    pub(super) fn last_kind(&self) -> Option<FaultKind> {
+        self.injected_faults
+            .last()
+            .map(|injected| injected.fault.injection.kind())
+    }
+
     /// Returns whether it is unknown if the last job has been added, so that no later state of this
     /// run can be judged.
     pub(super) fn has_job_in_doubt(&self) -> bool {
@@ -237,7 +262,11 @@ impl Deployment {
 }
 
 /// Returns the event with this name, if `process` has emitted one in the last step.
-fn emitted<'a>(global: &'a GlobalState, process: usize, name: &str) -> Option<&'a EmittedEvent> {
+pub(super) fn emitted<'a>(
+    global: &'a GlobalState,
+    process: usize,
+    name: &str,
+) -> Option<&'a EmittedEvent> {
     let trie = &global.tries[global.config.actors[process].trie];
     let entered = global.effects.entered.iter();
     let mut events = entered.flat_map(|(_, node)| &trie.node(*node).emitted);
@@ -261,6 +290,9 @@ impl<'a> Episode<'a> {
         deployment.evidence.has_jobs |= deployment.producer.is_none();
         // The faults of earlier episodes do not excuse the repetition of a new job.
         global.config.excused_jobs = global.config.excused_jobs.min(deployment.jobs);
+        if plan.solo.is_some() {
+            global.config.excused_jobs = u32::MAX;
+        }
         tally.strike = Strike::Unreached;
         let with_rival = plan.fault.filter(|fault| fault.has_late_rival);
         Episode {
@@ -278,6 +310,12 @@ impl<'a> Episode<'a> {
             arrivals: plan.arrivals.iter().copied().collect(),
             last_arrival: now,
             delay: None,
+            outage: None,
+            shutdown: None,
+            postponed: None,
+            solo_stage: plan.solo.map(|solo| SoloStage::Paused(now + solo.patience)),
+            claims: Claims::default(),
+            has_finished_jobs: false,
             fault: plan.fault,
             sampler: Sampler::new(plan.seed, 0),
         }
@@ -301,7 +339,12 @@ impl<'a> Episode<'a> {
                 return Ok(Outcome::Done);
             }
             if work::is_exhausted() {
-                return Ok(Outcome::OutOfBudget(self.waiting.unmet_condition()));
+                // The job of a solo may only be waiting for a paused worker.
+                let unmet = self
+                    .waiting
+                    .unmet_condition()
+                    .filter(|_| self.solo_deadline().is_none());
+                return Ok(Outcome::OutOfBudget(unmet));
             }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
                 self.end_delay();
@@ -340,7 +383,12 @@ impl<'a> Episode<'a> {
                     have_acted.clear();
                     self.favored = None;
                     self.deployment.is_busy = next.is_some();
-                    if let Some(outcome) = self.wait(has_steps)? {
+                    if let Some(outcome) = self.wait(has_steps)?
+                        && let Some(outcome) = self.conclude_solo(outcome)?
+                    {
+                        if matches!(outcome, Outcome::Done) {
+                            self.add_final_notes();
+                        }
                         return Ok(outcome);
                     }
                 }
@@ -357,25 +405,46 @@ impl<'a> Episode<'a> {
         self.global.config.actors[process].is_external && self.deployment.producer != Some(process)
     }
 
+    pub(super) fn workers(&self) -> impl Iterator<Item = usize> {
+        (0..self.global.state.processes.len()).filter(|process| self.is_worker(*process))
+    }
+
+    /// Returns the connections of a process that both it and the server take to be open.
+    pub(super) fn open_connections(&self, process: usize) -> impl Iterator<Item = usize> {
+        let connections = &self.global.state.connections;
+        (0..connections.len()).filter(move |at| {
+            usize::from(connections[*at].process) == process && self.global.is_connected(*at)
+        })
+    }
+
+    /// Returns whether a fault that lasts for some time is in effect.
+    fn has_lasting_fault(&self) -> bool {
+        self.delay.is_some()
+            || self.next_stage().is_some()
+            || matches!(self.solo_stage, Some(SoloStage::Paused(_)))
+    }
+
     fn is_catching_up(&self, process: usize) -> bool {
         self.global.state.processes[process].phase == Phase::Running
             && self.global.node(process).is_repeating()
     }
 
-    /// Returns whether a process is currently stopped by an injected pause. It then takes no step,
-    /// and its timers do not fire.
+    /// Returns whether a process is currently stopped by an injected pause or by a solo. It then takes
+    /// no step, and its timers do not fire.
     pub(super) fn is_paused(&self, process: usize) -> bool {
         let is_pause = self
             .plan
             .fault
             .is_some_and(|f| f.injection == Injection::Pause);
-        is_pause && self.delay.is_some_and(|delay| delay.process == process)
+        self.is_sidelined(process)
+            || (is_pause && self.delay.is_some_and(|delay| delay.process == process))
     }
 
-    fn enabled(&mut self) -> Vec<Choice> {
+    pub(super) fn enabled(&mut self) -> Vec<Choice> {
         let mut enabled = Vec::new();
         self.global.work_choices(&mut enabled);
         enabled.retain(|choice| match (*choice, self.delay) {
+            (Choice::Step(ProcessId(own), _), _) if self.is_sidelined(own.into()) => false,
             (Choice::Step(ProcessId(own), _), Some(delay)) if usize::from(own) == delay.process => {
                 let action = self.global.action_of(*choice);
                 !self.is_paused(delay.process)
@@ -384,8 +453,8 @@ impl<'a> Episode<'a> {
             (choice, _) => is_work(choice),
         });
         for (&process, &due) in &self.deployment.starts {
-            if due <= self.now() {
-                enabled.extend(self.global.worker_start(process));
+            if due <= self.now() && !self.is_sidelined(process) {
+                enabled.extend(self.start_step(process));
             }
         }
         enabled
@@ -495,7 +564,7 @@ impl<'a> Episode<'a> {
             return false;
         };
         let must_wait = self.deployment.submission.has_failed
-            && (self.delay.is_some() || self.global.is_active(producer));
+            && (self.has_lasting_fault() || self.global.is_active(producer));
         !must_wait && job_step(self.global, producer).is_some()
     }
 
@@ -516,7 +585,7 @@ impl<'a> Episode<'a> {
         let restarts = self.deployment.exited.iter().map(|worker| (*worker, soon));
         self.deployment.starts.extend(restarts);
         self.deployment.submission = Submission {
-            has_met_fault: self.delay.is_some(),
+            has_met_fault: self.has_lasting_fault(),
             ..Submission::default()
         };
         self.deployment.evidence.note_arrival();
@@ -553,6 +622,13 @@ impl<'a> Episode<'a> {
                 .last_statements
                 .insert(process, (site, previous));
         }
+        if let Some(fault) = self.fault.filter(|fault| !fault.injection.is_at_place()) {
+            let is_due = fault.injection.moment() == Some(Moment::Starting)
+                && fault.place.program == self.global.config.actors[process].trie
+                && connection.is_some()
+                && self.is_possible(fault.injection, process, connection);
+            return if is_due { self.count_pass() } else { None };
+        }
         let has_work =
             self.arrivals.len() < self.plan.arrivals.len() || self.plan.arrivals.is_empty();
         let is_awaited =
@@ -586,24 +662,41 @@ impl<'a> Episode<'a> {
         if self.plan.fault.is_none() && !is_starting && !self.tally.places.contains(&place) {
             self.tally.places.push(place);
         }
-        let is_possible = match self.fault?.injection {
-            Injection::Crash => self.global.config.actors[process].may_crash,
-            Injection::Pause => true,
-            Injection::SlowReply => self.hold_step(process).is_some(),
-            Injection::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
-            Injection::Kill => !self.sessions_in_use(process, connection).is_empty(),
-        };
-        let fault = self.fault.as_mut().filter(|fault| fault.place == place)?;
+        let fault = self.fault.filter(|fault| fault.place == place)?;
         // This becomes `Hit` once the fault has been injected.
         self.tally.strike = Strike::Impossible;
-        if !is_possible {
+        if !self.is_possible(fault.injection, process, connection) {
             return None;
         }
+        self.count_pass()
+    }
+
+    /// Counts a step at which the episode's fault could strike, and returns the fault if it does.
+    fn count_pass(&mut self) -> Option<Fault> {
+        let fault = self.fault.as_mut()?;
         if fault.passes > 0 {
             fault.passes -= 1;
             return None;
         }
         self.fault.take()
+    }
+
+    /// Returns whether a fault can strike a worker whose next step uses `connection`.
+    pub(super) fn is_possible(
+        &self,
+        injection: Injection,
+        process: usize,
+        connection: Option<usize>,
+    ) -> bool {
+        match injection {
+            Injection::Crash | Injection::Shutdown(_) => {
+                self.global.config.actors[process].may_crash
+            }
+            Injection::Pause | Injection::Outage(..) => true,
+            Injection::SlowReply => self.hold_step(process).is_some(),
+            Injection::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
+            Injection::Kill => !self.sessions_in_use(process, connection).is_empty(),
+        }
     }
 
     /// Returns the sessions on which a worker depends at its next step: the `connection` of that
@@ -617,9 +710,7 @@ impl<'a> Episode<'a> {
                 matches!(pending.action, Action::Notified(local) if global.find_connection(process, local) == at)
             })
         };
-        (0..global.state.connections.len())
-            .filter(|at| usize::from(global.state.connections[*at].process) == process)
-            .filter(|at| global.is_connected(*at))
+        self.open_connections(process)
             .filter(|at| connection == Some(*at) || listens(*at) || holds_resources(*at))
             .map(|at| SessionId(at as u8))
             .collect()
@@ -633,18 +724,64 @@ impl<'a> Episode<'a> {
         connection: Option<usize>,
     ) -> Result<(), PathAbort> {
         let mut after = None;
-        if fault.injection == Injection::SlowReply {
+        let moment = fault.injection.moment();
+        let holds_reply =
+            fault.injection == Injection::SlowReply || moment == Some(Moment::InFlight);
+        if holds_reply {
             self.hold_reply(process)?;
         }
-        let is_after =
-            fault.is_after && matches!(fault.injection, Injection::Crash | Injection::Pause);
-        if is_after || fault.injection == Injection::SlowReply {
+        let is_after = match fault.injection {
+            Injection::Crash | Injection::Pause => fault.is_after,
+            _ => holds_reply || matches!(moment, Some(Moment::After | Moment::NextWait)),
+        };
+        if is_after {
             after = Some(self.global.state.path.len());
             self.apply(choice)?;
             if self.global.state.processes[process].phase != Phase::Running {
                 return Ok(());
             }
         }
+        match moment {
+            Some(Moment::NextWait) => {
+                self.postponed = Some((fault, process, after));
+                return Ok(());
+            }
+            Some(_) => return self.strike(fault, process, after),
+            None => self.record_injection(fault, process, after),
+        }
+        let now = self.now();
+        let id = ProcessId(process as u8);
+        match (fault.injection, choice) {
+            (Injection::Crash, _) => self.apply(Choice::Crash(id)),
+            (Injection::Drop(loss), Choice::Step(_, request)) => {
+                self.apply(Choice::LoseConnection(id, request, loss))
+            }
+            (Injection::Kill, _) => {
+                let sessions = self.sessions_in_use(process, connection);
+                let drawn = sessions[self.sampler.below(sessions.len())];
+                let sending = connection.map(|at| SessionId(at as u8));
+                let aimed = sending.filter(|session| !fault.is_after && sessions.contains(session));
+                let session = aimed.unwrap_or(drawn);
+                self.deployment.doubts.note_loss(
+                    process,
+                    &[session.0.into()],
+                    self.deployment.jobs,
+                );
+                self.apply(Choice::Kill(session))
+            }
+            _ => {
+                self.delay = Some(Delay {
+                    process,
+                    since: now,
+                    until: now + fault.length,
+                });
+                Ok(())
+            }
+        }
+    }
+
+    /// Records that a fault strikes in the next step. `after` is as in [`InjectedFault`].
+    pub(super) fn record_injection(&mut self, fault: Fault, process: usize, after: Option<usize>) {
         let now = self.now();
         self.deployment.injected_faults.push(InjectedFault {
             fault,
@@ -664,32 +801,11 @@ impl<'a> Episode<'a> {
             Injection::Pause => &mut counts.pauses,
             Injection::SlowReply => &mut counts.slow_replies,
             Injection::Drop(_) | Injection::Kill => &mut counts.drops,
+            Injection::Outage(..) => &mut counts.outages,
+            Injection::Shutdown(_) => &mut counts.shutdowns,
         };
         count.all += 1;
-        count.during_work += u64::from(fault.place.is_work());
-        let id = ProcessId(process as u8);
-        match (fault.injection, choice) {
-            (Injection::Crash, _) => self.apply(Choice::Crash(id)),
-            (Injection::Drop(loss), Choice::Step(_, request)) => {
-                self.apply(Choice::LoseConnection(id, request, loss))
-            }
-            (Injection::Kill, _) => {
-                let sessions = self.sessions_in_use(process, connection);
-                let drawn = sessions[self.sampler.below(sessions.len())];
-                let sending = connection.map(|at| SessionId(at as u8));
-                let aimed = sending.filter(|session| !fault.is_after && sessions.contains(session));
-                let session = aimed.unwrap_or(drawn);
-                self.apply(Choice::Kill(session))
-            }
-            _ => {
-                self.delay = Some(Delay {
-                    process,
-                    since: now,
-                    until: now + fault.length,
-                });
-                Ok(())
-            }
-        }
+        count.during_work += u64::from(fault.strikes_work());
     }
 
     fn end_delay(&mut self) {
@@ -699,6 +815,12 @@ impl<'a> Episode<'a> {
         };
         let longest = &mut self.tally.counts.longest_pause_ms;
         *longest = (*longest).max((now.min(delay.until) - delay.since).unsigned_abs() / 1_000);
+        self.end_fault();
+    }
+
+    /// Records that the latest fault is over.
+    pub(super) fn end_fault(&mut self) {
+        let now = self.now();
         if let Some(injected) = self.deployment.injected_faults.last_mut() {
             injected.period.1 = Some(now);
         }
@@ -738,6 +860,19 @@ impl<'a> Episode<'a> {
             && let Some(sql) = trie.node(node).host_request(at).sql()
         {
             statements.record(connection, sql);
+            if global
+                .effects
+                .response
+                .as_ref()
+                .is_none_or(|response| response.error().is_none())
+            {
+                self.deployment.doubts.note_statement(
+                    process,
+                    connection,
+                    sql,
+                    global.state.path.len() - 1,
+                );
+            }
         }
         if has_written && self.deployment.evidence.has_jobs {
             statements.commit(connection);
@@ -762,6 +897,7 @@ impl<'a> Episode<'a> {
         let committed = self.global.db.committed_version();
         self.tally.steps += 1;
         self.global.apply(choice)?;
+        self.track_claims();
         let has_written = self.global.write_count() > commits;
         if let Some(producer) = process.filter(|_| process == self.deployment.producer) {
             self.track_producer(producer, has_written)?;
@@ -771,7 +907,9 @@ impl<'a> Episode<'a> {
             return Ok(());
         };
         self.track_instance(process, choice)?;
-        if let Some(job) = self.global.findings.repeated_job.take() {
+        if let Some(job) = self.global.findings.repeated_job.take()
+            && self.plan.solo.is_none()
+        {
             self.note_repetition(job);
         }
         self.record_statement(process, has_written);
@@ -792,16 +930,42 @@ impl<'a> Episode<'a> {
                 self.tally.counts.counted.insert(monitor.name().to_owned());
             }
         }
+        let may_finish_job = has_written || event.is_some();
         if let Some((line, site)) = event {
             if monitor_states == self.global.state.monitor_states {
                 self.deployment.evidence.note_event(process, &line, site);
             } else {
                 self.tally.counts.events += 1;
+                self.claims.note_event(&line);
             }
             self.note_event(process, line);
         }
         self.tally.counts.events += self.deployment.evidence.events();
         self.tally.counts.events -= earlier_events;
+        if may_finish_job {
+            self.track_completion(process)?;
+        }
+        Ok(())
+    }
+
+    /// Finds out whether the last step of a worker has finished the last job.
+    fn track_completion(&mut self, process: usize) -> Result<(), PathAbort> {
+        if self.waiting.unmet_condition().is_none() || self.has_finished_jobs {
+            return Ok(());
+        }
+        self.has_finished_jobs = match self.checks.check_terminal(self.global) {
+            Err(PathAbort::Violation { .. }) => false,
+            result => result.map(|_| true)?,
+        };
+        if self.has_finished_jobs {
+            self.tally
+                .handlers
+                .insert(self.global.config.actors[process].trie);
+            self.deployment
+                .doubts
+                .note_finished_job(process, self.earlier_jobs);
+            self.claims.note_completion();
+        }
         Ok(())
     }
 
@@ -883,6 +1047,7 @@ impl<'a> Episode<'a> {
         let actors = &self.global.config.actors;
         let mut starting = self.deployment.starts.keys();
         !self.plan.is_disorderly
+            && self.plan.solo.is_none()
             && starting.any(|other| actors[*other].trie == actors[process].trie)
     }
 
@@ -890,6 +1055,7 @@ impl<'a> Episode<'a> {
     /// caused by invalid SQL, counts a timer that had no effect, and schedules a restart if the
     /// worker has crashed or exited.
     fn track_instance(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
+        self.track_disruption(process, choice);
         let global = &*self.global;
         let error = global.effects.response.as_ref().and_then(|r| r.error());
         if let Some(error) = error.filter(|error| error.is_invalid_sql()) {
@@ -905,6 +1071,20 @@ impl<'a> Episode<'a> {
             *self.waiting.silent_timers.entry(process).or_default() += 1;
         }
         let last_fault = self.deployment.injected_faults.last();
+        let doubts = &mut self.deployment.doubts;
+        if has_lost_session && last_fault.is_some() {
+            let connection = global.effects.session.map(usize::from);
+            doubts.note_loss(process, connection.as_slice(), self.deployment.jobs);
+        }
+        if let Some(doubt) = doubts.workers.get_mut(&process)
+            && let Some(event) = emitted(global, process, REFUSALS_EVENT)
+            && let Value::Int(count) = event.values[0]
+        {
+            doubt.refusals += count.unsigned_abs();
+        }
+        if has_failed || global.effects.finished {
+            doubts.note_end(process);
+        }
         // A worker learns that an idle session has ended only when it next uses that session.
         if has_lost_session && last_fault.is_some() {
             self.global.config.excused_jobs = u32::MAX;

@@ -9,14 +9,20 @@
 //! * `plan` draws the jobs and the fault of an episode. `places` lists the statements and events at
 //!   which a fault can be injected, and `sweep` aims a fault at each of them in turn.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
+//! * `disruption` carries out an outage or a shutdown. `claims` finds the jobs that a shutdown leaves
+//!   claimed, `doubts` the workers that may not have recovered, and `solo` tests each of those alone.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `story` describes what happened in a counterexample.
 
+mod claims;
+mod disruption;
+mod doubts;
 mod episode;
 mod evidence;
 mod places;
 mod plan;
+mod solo;
 mod statements;
 mod story;
 mod submission;
@@ -24,6 +30,7 @@ mod sweep;
 mod waiting;
 
 use rowlock_engine::interrupt;
+use rowlock_engine::trace::TraceLevel;
 use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
@@ -35,8 +42,10 @@ use rowlock_model::work::{self, Allowance};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
 use self::plan::{
-    Arrival, FINAL_SETTLING, MILLISECOND, Plan, SECOND, SETTLING, Sampler, max_delay,
+    Arrival, FINAL_SETTLING, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, max_delay,
+    max_length,
 };
+use self::solo::{Stall, shorter_outages};
 use self::story::{KeySteps, NOTABLE_LATENESS};
 use self::sweep::{Strike, Sweep};
 use crate::error::ExploreError;
@@ -107,6 +116,11 @@ impl Explorer {
         })?;
         if let Some(violation) = found.verdict.violation_mut() {
             story::highlight(violation, &key_steps);
+            // The replays that explain the run need the end condition as its property.
+            if let Some(stall) = key_steps.stall {
+                violation.property = Property::Stalled;
+                violation.detail = format!("{stall}; {}", violation.detail);
+            }
         }
         found.scope.has_programs = true;
         found.scope.has_virtual_time = true;
@@ -139,14 +153,18 @@ struct Failure {
 }
 
 impl Failure {
+    /// Returns the stalled worker, if that is why a job is lost.
+    fn stall(&self) -> Option<Stall> {
+        self.deployment.stall.filter(|_| self.wait_micros.is_some())
+    }
+
     /// Returns the kind of fault to which the failure is attributed. Late timers count as a delay,
     /// unless the failure is known to persist with timers that fire on time.
     fn fault(&self) -> Option<FaultKind> {
-        let injected = self.deployment.injected_faults.last();
         let is_late = self.deployment.lateness >= NOTABLE_LATENESS
             && self.wait_micros.is_none()
             && !self.property.is_stated_as(ONLY_A_FAULT_REPEATS);
-        let kind = injected.map(|injected| injected.fault.injection.kind());
+        let kind = self.deployment.last_kind();
         kind.or(is_late.then_some(FaultKind::Delay))
     }
 }
@@ -227,11 +245,19 @@ impl<'a> SeriesRun<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<(Exploration, KeySteps), ExploreError> {
         self.run.global.config.recording = true;
+        if series.fault == Some(FaultKind::Shutdown) {
+            // The written rows show which jobs a worker leaves claimed.
+            self.run.global.config.trace_level = TraceLevel::Rows;
+        }
         let halt = self.run_episodes(series, progress).err();
+        if series.is_sweep && matches!(halt, Some(Halt::OutOfBudget)) {
+            self.note_missing_solos();
+        }
         if halt.is_none() {
             self.keep_repetition(series.fault)?;
         }
         let mut tally = std::mem::take(&mut self.tally);
+        self.tally.handlers.clone_from(&tally.handlers);
         let has_violation = matches!(halt, Some(Halt::Failed(_)));
         let mut notes = Vec::from_iter(self.programs().flat_map(|p| p.notes(has_violation)));
         notes.extend(tally.discarded.as_ref().map(|property| {
@@ -284,7 +310,10 @@ impl<'a> SeriesRun<'a> {
                 let plans = std::mem::take(&mut self.plans);
                 let failure = self.shrink(*failure, plans)?;
                 drop(allowance);
-                tally.faults.row(failure.fault()).violated = Some(failure.property.clone());
+                let property = failure
+                    .stall()
+                    .map_or(failure.property.clone(), |_| Property::Stalled);
+                tally.faults.row(failure.fault()).violated = Some(property);
                 self.run.global.config.excused_jobs = failure.excused_jobs;
                 self.run.global.undo_to(self.initial.0);
                 let violation = self.run.counterexample(&failure.path)?;
@@ -396,7 +425,7 @@ impl<'a> SeriesRun<'a> {
             };
             self.play(last, progress)?;
         }
-        Ok(())
+        self.test_workers_alone()
     }
 
     /// Spends `steps` on short episodes without a fault, in each of which the workers wake up together
@@ -431,7 +460,7 @@ impl<'a> SeriesRun<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<(), Halt> {
         let has_producer = self.deployment.producer.is_some();
-        let longest = max_delay(&self.run.bounds);
+        let longest = max_length(kind, &self.run.bounds);
         let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
         let start = work::spent();
         let earlier = self.begun;
@@ -440,12 +469,19 @@ impl<'a> SeriesRun<'a> {
             && result.is_ok()
             && (work::spent() < end || !self.tally.faults.row(Some(kind)).is_checked())
         {
-            result = self.play(
-                Plan::orderly(sampler, has_producer.into(), Some(fault)),
-                progress,
-            );
+            let mut plan = Plan::orderly(sampler, has_producer.into(), Some(fault));
+            // The first outage of idle workers has no job, and they are tested right after it. A later
+            // fault could make a stalled worker exit, and so hide it.
+            let is_first_outage = !fault.injection.is_at_place() && self.begun == earlier;
+            if is_first_outage {
+                plan.arrivals.clear();
+            }
+            result = self.play(plan, progress);
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.tally.strike);
+            }
+            if is_first_outage {
+                result = result.and_then(|()| self.test_workers_alone());
             }
         }
         let row = self.tally.faults.row(Some(kind));
@@ -462,12 +498,19 @@ impl<'a> SeriesRun<'a> {
             exceeds_bounds,
             ..
         } = self.deployment;
-        if self.plans.is_empty() || producer.is_none() || exceeds_bounds {
+        let moment = plan.fault.and_then(|fault| fault.injection.moment());
+        if self.plans.is_empty()
+            || producer.is_none()
+            || exceeds_bounds
+            || moment == Some(Moment::Starting)
+        {
+            self.test_workers_alone()?;
             self.forget();
             self.deploy()?;
             self.plans.clear();
         }
         plan.runs_once = self.runs_once;
+        plan.awaits_listeners = true;
         plan.is_punctual = self.plans.last().is_some_and(|last| last.is_punctual);
         self.begun += 1;
         let mut result = self.episode(&plan);
@@ -588,7 +631,7 @@ impl<'a> SeriesRun<'a> {
         let stopped = |reason: String| Err(Halt::stopped(reason));
         match episode.run(self.limits.depth as usize) {
             Ok(Outcome::Done) => Ok(()),
-            Ok(Outcome::Lost(quiet, property)) if quiet.exceeds_bounds => {
+            Ok(Outcome::Lost(quiet, property)) if quiet.exceeds_bounds && plan.solo.is_none() => {
                 Err(Halt::Discarded(property))
             }
             Ok(Outcome::Lost(quiet, property)) => {
@@ -658,13 +701,16 @@ impl<'a> SeriesRun<'a> {
 
     /// Simplifies the failing run `found`, whose episodes have these `plans`. It tries the last
     /// episode without its fault, then runs with fewer episodes and jobs, and finally a shorter
-    /// pause. A simpler run is accepted only if it violates the same property. Returns `found` if
-    /// none does.
+    /// pause or outage. A simpler run is accepted only if it violates the same property. Returns
+    /// `found` if none does.
     fn shrink(
         &mut self,
         mut found: Failure,
         mut plans: Vec<Plan>,
     ) -> Result<Failure, ExploreError> {
+        if found.stall().is_some() {
+            return Ok(self.shrink_stall(found));
+        }
         // The pauses and the earlier episodes may have mattered only because they let time pass, so
         // the simpler run waits twice as long as the original one took.
         let elapsed = (2 * (found.end_micros - self.start_micros)).min(FINAL_SETTLING);
@@ -709,6 +755,15 @@ impl<'a> SeriesRun<'a> {
         {
             fault.length = length;
             found = self.failure_of(&plans, &found.property)?.unwrap_or(found);
+        }
+        if let Some(at) = plans.iter().rposition(|plan| plan.fault.is_some()) {
+            for shorter in plans[at].fault.into_iter().flat_map(shorter_outages) {
+                plans[at].fault = Some(shorter);
+                if let Some(other) = self.failure_of(&plans, &found.property)? {
+                    found = other;
+                    break;
+                }
+            }
         }
         found.needs_fault = needs_fault;
         Ok(found)

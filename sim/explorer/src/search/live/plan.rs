@@ -30,6 +30,10 @@ pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
 /// unfinished. It is longer than a lease of one day, even if timers fire late.
 pub(super) const FINAL_SETTLING: i64 = 24 * 3_600 * SECOND + LONG_SETTLING;
 
+/// The length of a quick restart of the database, in microseconds. A worker that exits in a long
+/// outage may survive this one, but without one of its tasks.
+pub(super) const BRIEF_OUTAGE: i64 = 5 * SECOND;
+
 /// The source of all random decisions.
 pub(super) struct Sampler(ChaCha8Rng);
 
@@ -85,6 +89,44 @@ pub(super) enum Wakener {
     SamePlace,
 }
 
+/// When an outage or a shutdown begins, relative to the step at the place of the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Moment {
+    /// The worker has sent the statement, and the server has not executed it.
+    Before,
+    /// The server has executed the statement, and the worker has not got the reply.
+    InFlight,
+    After,
+    /// All workers wait for the first time after the step, as when a handler sleeps after its claim.
+    NextWait,
+    /// All workers wait, and no job of the episode has arrived. The place only selects the program.
+    Idle,
+    /// The worker sends one of its first statements. The place only selects the program.
+    Starting,
+}
+
+/// The variant of an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OutageForm {
+    /// Whether all workers are affected, as in a restart. Otherwise only one is, and the others can
+    /// take its locks.
+    pub(super) is_total: bool,
+    /// Whether the server sends an error before it closes the connections.
+    pub(super) is_announced: bool,
+}
+
+impl OutageForm {
+    pub(super) const RESTART: OutageForm = OutageForm::nth(0);
+
+    /// Cycles through the four forms.
+    pub(super) const fn nth(number: usize) -> OutageForm {
+        OutageForm {
+            is_total: number.is_multiple_of(2),
+            is_announced: matches!(number % 4, 0 | 3),
+        }
+    }
+}
+
 /// A way to inject a fault. Some kinds of faults have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Injection {
@@ -96,6 +138,8 @@ pub(super) enum Injection {
     SlowReply,
     Drop(Loss),
     Kill,
+    Outage(Moment, OutageForm),
+    Shutdown(Moment),
 }
 
 impl Injection {
@@ -110,12 +154,28 @@ impl Injection {
             Injection::Crash => FaultKind::Crash,
             Injection::Drop(_) => FaultKind::Drop,
             Injection::Kill => FaultKind::Kill,
+            Injection::Outage(..) => FaultKind::Outage,
+            Injection::Shutdown(_) => FaultKind::Shutdown,
         }
+    }
+
+    /// Returns when an outage or a shutdown begins, and `None` for any other fault.
+    pub(super) fn moment(self) -> Option<Moment> {
+        match self {
+            Injection::Outage(moment, _) | Injection::Shutdown(moment) => Some(moment),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the fault strikes at its place, as opposed to an idle or starting worker.
+    pub(super) fn is_at_place(self) -> bool {
+        !matches!(self.moment(), Some(Moment::Idle | Moment::Starting))
     }
 
     /// Returns whether the fault can strike only at a statement, and not at an event.
     pub(super) fn needs_statement(self) -> bool {
         matches!(self, Injection::SlowReply | Injection::Drop(_))
+            || matches!(self.moment(), Some(Moment::Before | Moment::InFlight))
     }
 }
 
@@ -129,12 +189,20 @@ pub(super) struct Fault {
     /// Whether a crash or a pause is injected just after the statement or event at `place`, instead
     /// of just before it. If it is false, the session that is terminated is that of the statement.
     pub(super) is_after: bool,
-    /// The greatest length of a pause or a slow reply, in microseconds.
+    /// The greatest length of a pause, a slow reply or an outage, in microseconds.
     pub(super) length: i64,
     pub(super) wakener: Wakener,
     /// Whether another worker starts only near the end of the pause. A program that exits when it
     /// finds a lease taken would otherwise never see that lease expire.
     pub(super) has_late_rival: bool,
+}
+
+/// The test of one worker alone. The module `solo` describes it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Solo {
+    pub(super) worker: usize,
+    /// For how long the other workers are only paused before they crash, in microseconds.
+    pub(super) patience: i64,
 }
 
 /// The random decisions that are made in advance for one test of the workers (an episode), such as
@@ -162,15 +230,24 @@ pub(super) struct Plan {
     pub(super) is_punctual: bool,
     /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
     pub(super) awaits_repetition: bool,
+    /// Whether the episode waits long for a worker that has not repeated its `LISTEN`.
+    pub(super) awaits_listeners: bool,
+    /// The worker that must handle the job of this episode without the others.
+    pub(super) solo: Option<Solo>,
 }
 
 /// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
 pub(super) fn max_delay(bounds: &Bounds) -> i64 {
+    max_length(FaultKind::Delay, bounds)
+}
+
+/// Like [`max_delay`], for a fault of any kind. An outage can last even if no delay is allowed.
+pub(super) fn max_length(kind: FaultKind, bounds: &Bounds) -> i64 {
     /// The upper limit on a pause, in milliseconds. Longer pauses would find no further bugs, and
     /// would overflow the servers' timestamps.
     const YEAR_MS: u64 = 365 * 86_400_000;
     match bounds.delays {
-        Some(0) => 0,
+        Some(0) if kind != FaultKind::Outage => 0,
         _ => bounds.max_delay_ms.min(YEAR_MS) as i64 * MILLISECOND,
     }
 }
@@ -194,6 +271,8 @@ impl Plan {
             runs_once: false,
             is_punctual: false,
             awaits_repetition: false,
+            awaits_listeners: false,
+            solo: None,
         }
     }
 
@@ -247,11 +326,44 @@ impl Plan {
             runs_once: false,
             is_punctual: false,
             awaits_repetition: false,
+            awaits_listeners: false,
+            solo: None,
+        }
+    }
+}
+
+impl Moment {
+    fn draw(sampler: &mut Sampler) -> Moment {
+        match sampler.below(12) {
+            0 => Moment::Starting,
+            1..3 => Moment::Idle,
+            3..5 => Moment::Before,
+            5..8 => Moment::InFlight,
+            8..10 => Moment::After,
+            _ => Moment::NextWait,
         }
     }
 }
 
 impl Fault {
+    /// Returns whether the fault strikes while a worker claims, handles or finishes a job.
+    pub(super) fn strikes_work(self) -> bool {
+        self.injection.is_at_place() && self.place.is_work()
+    }
+
+    /// Returns a fault that strikes when a worker first reaches `place`, and does not end early.
+    pub(super) fn at(place: Place, injection: Injection, length: i64) -> Fault {
+        Fault {
+            injection,
+            place,
+            passes: 0,
+            is_after: false,
+            length,
+            wakener: Wakener::Nothing,
+            has_late_rival: false,
+        }
+    }
+
     fn draw(
         sampler: &mut Sampler,
         kind: FaultKind,
@@ -259,7 +371,7 @@ impl Fault {
         places: &[Place],
         jobs: usize,
     ) -> Option<Fault> {
-        let longest = max_delay(bounds);
+        let longest = max_length(kind, bounds);
         let loss = sampler.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
         let injection = match kind {
             FaultKind::Delay if longest == 0 => return None,
@@ -268,6 +380,10 @@ impl Fault {
             FaultKind::Crash => Injection::Crash,
             FaultKind::Drop => Injection::Drop(loss),
             FaultKind::Kill => Injection::Kill,
+            FaultKind::Outage => {
+                Injection::Outage(Moment::draw(sampler), OutageForm::nth(sampler.below(4)))
+            }
+            FaultKind::Shutdown => Injection::Shutdown(Moment::draw(sampler)),
         };
         let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
         let weights = [
@@ -288,6 +404,7 @@ impl Fault {
             place: sampler.pick(&of_kind(place_kind))?,
             // If no process adds jobs, they come from the setup and their number is unknown.
             passes: match jobs {
+                _ if injection.moment() == Some(Moment::Starting) => sampler.below(4),
                 0 => usize::from(sampler.chance(1, 8)),
                 _ => sampler.below(jobs) * sampler.below(2),
             },

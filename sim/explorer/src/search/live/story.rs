@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use rowlock_model::Outcome;
 use rowlock_model::cause::Fact;
-use rowlock_model::client_action::ClientAction;
+use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::fault::FaultKind;
 use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
@@ -13,6 +14,7 @@ use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
+use super::doubts::Doubt;
 use super::episode::InjectedFault;
 use super::plan::{Injection, SECOND};
 use super::{Failure, Series};
@@ -42,9 +44,11 @@ pub(super) struct KeySteps {
     /// around its fault. They are shown if the steps that handled the affected job are not known,
     /// as when the setup has added the jobs.
     recent: Vec<usize>,
+    /// The sentence that names the stalled worker, if there is one.
+    pub(super) stall: Option<String>,
 }
 
-fn duration(micros: i64) -> String {
+pub(super) fn duration(micros: i64) -> String {
     rough_duration_text(micros.unsigned_abs() / 1_000)
 }
 
@@ -70,10 +74,38 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
             let sent = after.unwrap_or(step);
             format!("`{label}` waits {length} for the reply to step {sent}")
         }
+        (Injection::Outage(_, form), _) if form.is_total => {
+            format!("the database is down for {length} from step {step}")
+        }
+        (Injection::Outage(..), _) => {
+            format!("`{label}` cannot reach the database for {length} from step {step}")
+        }
+        (Injection::Shutdown(_), _) => format!("`{label}` gets SIGTERM in step {step}"),
         (Injection::Drop(_) | Injection::Kill, _) => {
             format!("`{label}` loses a connection in step {step}")
         }
     }
+}
+
+/// Describes a worker that has taken no job since it lost a connection. `last` is the index of its
+/// last statement in the counterexample, and `is_silent` says that it has sent none after that.
+fn describe_doubt(label: &str, doubt: Doubt, last: Option<usize>, is_silent: bool) -> String {
+    let mut text = match doubt.refusals {
+        0 => format!("`{label}` lost a connection"),
+        1 => format!("`{label}` was refused once"),
+        count => format!("`{label}` was refused {count} times"),
+    };
+    text += ", and has taken no job since; it is still alive, so nothing restarts it";
+    if let Some(last) = last.filter(|_| is_silent) {
+        text += &format!("; its last statement was in step {}", last + 1);
+    }
+    text
+}
+
+fn last_statement(events: &[Event], worker: usize) -> Option<usize> {
+    events
+        .iter()
+        .rposition(|event| is_action_of(event, worker) && event.action().is_none())
 }
 
 /// Returns whether an event is a step of this process that sends or reports something.
@@ -175,7 +207,59 @@ pub(super) fn tell(
             ),
         })
     }));
+    let stall = failure.stall().map(|stall| {
+        let label = &global.config.actors[stall.worker].name;
+        let last = last_statement(events, stall.worker);
+        named.extend(last);
+        notes.push(Note::hint(describe_doubt(
+            label,
+            stall.doubt,
+            last,
+            stall.last_statement < events.len(),
+        )));
+        let crashed = events
+            .iter()
+            .filter(|event| matches!(event.choice, Choice::Crash(_)));
+        let others = Vec::from_iter(crashed.map(|event| format!("`{}`", event.actor)));
+        let control =
+            format!("`{label}` takes the job after a restart, and in a run without the fault");
+        notes.push(Note::hint(if others.is_empty() {
+            control
+        } else {
+            format!(
+                "another worker could hide this, so Rowlock made {} crash; {control}",
+                others.join(" and ")
+            )
+        }));
+        let fault = failure.fault().map_or("a fault", FaultKind::with_article);
+        format!("{label} takes no job after {fault}")
+    });
+    if let Some(last) = injected_faults.last() {
+        let worker = failure.stall().map_or(last.process, |stall| stall.worker);
+        let is_shown = |event: &Event| match event.action() {
+            Some(ClientAction::Disrupt(stage)) => {
+                *stage != Disruption::ServerStarts && is_action_of(event, worker)
+            }
+            _ => false,
+        };
+        named.extend((last.step..events.len()).filter(|at| is_shown(&events[*at])));
+    }
+    if failure.wait_micros.is_some() {
+        // A worker that still polls is probably not the reason why the job is lost.
+        let doubts = &failure.deployment.doubts;
+        for (&worker, &doubt) in &doubts.workers {
+            if let Some(&last) = doubts.last_statements.get(&worker)
+                && injected_faults.iter().any(|fault| last < fault.step)
+            {
+                let label = &global.config.actors[worker].name;
+                let last = last_statement(events, worker);
+                named.extend(last);
+                notes.push(Note::hint(describe_doubt(label, doubt, last, true)));
+            }
+        }
+    }
     let steps = KeySteps {
+        stall,
         named,
         recent: steps,
     };

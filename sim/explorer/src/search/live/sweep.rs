@@ -9,7 +9,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 
 use super::places::{Place, PlaceKind};
-use super::plan::{Fault, Injection, Wakener};
+use super::plan::{BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, Wakener};
 
 /// What became of the fault that was planned for an episode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) struct Sweep {
 impl Sweep {
     /// Plans the faults of one kind for the writes and events among `places`, in the order in which
     /// the workers reach them after a job arrives. The job's own steps thus come before periodic
-    /// maintenance. A pause lasts for up to `longest` microseconds.
+    /// maintenance. A pause or an outage lasts for up to `longest` microseconds.
     pub(super) fn new(
         kind: FaultKind,
         places: &[Place],
@@ -59,15 +59,49 @@ impl Sweep {
                 (Injection::Drop(Loss::NotArrived), false),
             ],
             FaultKind::Kill => &[(Injection::Kill, false)],
+            FaultKind::Outage => &[
+                (
+                    Injection::Outage(Moment::InFlight, OutageForm::RESTART),
+                    true,
+                ),
+                (
+                    Injection::Outage(Moment::NextWait, OutageForm::RESTART),
+                    true,
+                ),
+                (Injection::Outage(Moment::After, OutageForm::RESTART), true),
+            ],
+            FaultKind::Shutdown => &[
+                (Injection::Shutdown(Moment::NextWait), true),
+                (Injection::Shutdown(Moment::InFlight), true),
+                (Injection::Shutdown(Moment::After), true),
+            ],
         };
         let mut sweep = Sweep::default();
         let handler = places
             .iter()
             .position(|place| place.kind == PlaceKind::Event);
+        let is_write = |place: &Place| place.kind == PlaceKind::Write;
+        // The handler follows this write.
+        let claim = match handler {
+            Some(handler) => places[..handler].iter().rposition(is_write),
+            None => places.iter().position(is_write),
+        };
+        let restart = |moment, length| {
+            let place = places[claim.or(handler)?];
+            let fault = Fault::at(
+                place,
+                Injection::Outage(moment, OutageForm::RESTART),
+                length,
+            );
+            (kind == FaultKind::Outage && has_producer).then_some(fault)
+        };
+        sweep.remaining.extend(restart(Moment::Idle, longest));
         for (at, &place) in places.iter().enumerate() {
-            for &(injection, is_after) in ways {
+            for &(mut injection, is_after) in ways {
                 let is_point = match place.kind {
-                    PlaceKind::Write => true,
+                    _ if injection.moment() == Some(Moment::NextWait) => Some(at) == claim,
+                    // An outage after a write is like one in the handler, or at the next statement.
+                    PlaceKind::Write => !matches!(injection, Injection::Outage(Moment::After, _)),
                     PlaceKind::Event => !injection.needs_statement(),
                     // A query that fetches or locks the job can time out, and still start the handler.
                     PlaceKind::Read => injection == Injection::SlowReply && Some(at) < handler,
@@ -76,21 +110,27 @@ impl Sweep {
                 if !is_point {
                     continue;
                 }
+                if let Injection::Outage(_, form) = &mut injection {
+                    *form = OutageForm::nth(sweep.remaining.len());
+                }
                 let has_late_rival = injection == Injection::Pause && !has_producer;
                 sweep.remaining.push_back(Fault {
-                    injection,
-                    place,
-                    passes: 0,
                     is_after,
-                    length: longest,
                     wakener: if has_late_rival && is_after {
                         Wakener::SamePlace
                     } else {
                         Wakener::Nothing
                     },
                     has_late_rival,
+                    ..Fault::at(place, injection, longest)
                 });
             }
+        }
+        // The brief outages come last, since a long one could restart a worker that they have stalled.
+        for moment in [Moment::Idle, Moment::NextWait] {
+            sweep
+                .remaining
+                .extend(restart(moment, longest.min(BRIEF_OUTAGE)));
         }
         sweep
     }
@@ -106,6 +146,7 @@ impl Sweep {
             return;
         };
         match strike {
+            _ if !fault.injection.is_at_place() => {}
             Strike::Hit => drop(self.hit.insert(fault.place)),
             Strike::Unreached if self.unreached.insert(fault.place) => {
                 self.remaining.push_back(fault);
@@ -175,6 +216,40 @@ mod tests {
         assert_eq!(
             Vec::from_iter(slow.map(|fault| fault.place.site)),
             [1, 2, 4]
+        );
+    }
+
+    #[test]
+    fn outages_and_shutdowns_strike_in_the_handler_and_before_the_reply_to_each_write() {
+        use Moment::{After, Idle, InFlight, NextWait};
+        let aims = |kind| {
+            let faults = sweep(kind).remaining.into_iter();
+            Vec::from_iter(
+                faults.map(|fault| (fault.place.site, fault.injection.moment().unwrap())),
+            )
+        };
+        assert_eq!(
+            aims(FaultKind::Outage),
+            [
+                (2, Idle),
+                (2, InFlight),
+                (2, NextWait),
+                (3, After),
+                (4, InFlight),
+                (2, Idle),
+                (2, NextWait)
+            ]
+        );
+        assert_eq!(
+            aims(FaultKind::Shutdown),
+            [
+                (2, NextWait),
+                (2, InFlight),
+                (2, After),
+                (3, After),
+                (4, InFlight),
+                (4, After)
+            ]
         );
     }
 

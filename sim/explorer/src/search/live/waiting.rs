@@ -27,7 +27,7 @@ const LOST_AFTER: i64 = 24 * HOUR;
 /// The number of further steps, with timers that fire on time, that the workers get before a job is
 /// reported as lost. Until then, timers were fired late to save steps. That is unfair to a worker
 /// that acts only on every n-th poll, or whose job consists of many sleeps.
-const PUNCTUAL_STEPS: usize = 1_000;
+pub(super) const PUNCTUAL_STEPS: usize = 1_000;
 
 /// The number of steps by which each restart of a worker reduces the `PUNCTUAL_STEPS` that remain
 /// before a job is reported as lost. Starting a program takes about as much real time as this many
@@ -246,6 +246,7 @@ impl Episode<'_> {
     /// the first one that is not. That is no violation yet, because the workers may still finish
     /// the job.
     pub(super) fn check_end(&mut self) -> Result<(), PathAbort> {
+        self.has_finished_jobs = false;
         let unmet = match self.checks.check_terminal(self.global) {
             Ok(_) => None,
             Err(PathAbort::Violation {
@@ -274,6 +275,9 @@ impl Episode<'_> {
     pub(super) fn wait(&mut self, is_busy: bool) -> Result<Option<Outcome>, PathAbort> {
         let now = self.now();
         self.deployment.is_ready = true;
+        if self.strike_while_waiting()? || self.begin_due_stage()? || self.crash_others()? {
+            return Ok(None);
+        }
         let arrival = self.arrivals.front().filter(|_| self.can_add_job());
         let arrival = arrival.map(|arrival| match *arrival {
             Arrival::After(micros) => self.last_arrival + micros,
@@ -305,7 +309,11 @@ impl Episode<'_> {
             self.waiting.gives_up_at.is_some() || (is_retrying && is_unmet && !is_long_quiet);
         let quiet = if is_punctual {
             0
-        } else if self.waiting.has_completed && !is_unmet && self.delay.is_none() {
+        } else if self.waiting.has_completed
+            && !is_unmet
+            && self.delay.is_none()
+            && self.outage.is_none()
+        {
             (now - self.waiting.last_progress) * HASTE
         } else {
             now - self.waiting.last_progress
@@ -317,7 +325,13 @@ impl Episode<'_> {
             self.lateness_max(quiet_steps, is_long_quiet),
         );
         let late_start = self.late_start.filter(|due| *due > now);
-        let scheduled = [arrival, self.delay.map(|delay| delay.until), late_start];
+        let scheduled = [
+            arrival,
+            self.delay.map(|delay| delay.until),
+            late_start,
+            self.next_stage(),
+            self.solo_deadline(),
+        ];
         let scheduled = scheduled.into_iter().flatten().min();
         let target = timer.map(|(_, at)| at).into_iter().chain(scheduled).min();
         let target = self.server_timer(target).or(target);
@@ -370,8 +384,12 @@ impl Episode<'_> {
             let change = waiting.last_change.filter(|at| at.steps > quiet_from.steps);
             return is_lost.then(|| Outcome::Lost(change.unwrap_or(quiet_from), property.clone()));
         }
+        let awaits_listener =
+            self.plan.awaits_listeners && self.deployment.doubts.awaits_listener();
+        let has_no_job = self.deployment.producer.is_some() && self.plan.arrivals.is_empty();
         let least = match (waiting.has_completed, waiting.has_worked) {
-            _ if self.plan.runs_once => LONG_SETTLING,
+            _ if self.plan.runs_once || awaits_listener => LONG_SETTLING,
+            _ if has_no_job => 0,
             (true, _) if self.fault.is_none() => 0,
             (true, _) | (false, true) => SETTLING,
             (false, false) => LONG_SETTLING,
@@ -393,6 +411,10 @@ impl Episode<'_> {
             return None;
         }
         self.deployment.idle_micros = target.map(|at| at - waiting.settling_since);
+        if awaits_listener {
+            let waited = self.deployment.idle_micros.unwrap_or(settling);
+            self.deployment.doubts.note_wait(waited.min(LONG_SETTLING));
+        }
         Some(Outcome::Done)
     }
 
@@ -433,10 +455,15 @@ impl Episode<'_> {
             && !is_unmet
             && self.plan.settling > LONG_SETTLING
             && quiet_steps > HANDLING_STEPS;
+        // A solo can only report a lost job, and timers fire on time before a job counts as lost.
+        if self.plan.solo.is_some() {
+            return HOUR;
+        }
         // The search lets the timers of such programs fire on time, and both stages must agree.
         if self.plan.runs_once && quiet_steps < HANDLING_STEPS {
             0
         } else if quiet_steps < self.punctual_steps()
+            || self.needs_punctual_timers()
             || (is_handling && quiet_steps < HANDLING_STEPS)
         {
             LEAST_LATENESS

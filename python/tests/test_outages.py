@@ -1,0 +1,90 @@
+"""Checks workers under the faults `outage` and `shutdown`."""
+
+import platform
+import subprocess
+import sys
+from datetime import datetime, timezone
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from rowlock import find_binary
+
+pytestmark = pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
+)
+
+WORKER = Path(__file__).with_name("outage_worker.py")
+
+
+def sweep(directory, fault, trait, *options):
+    """Injects a fault at each point, and returns the exit status and the report on one line."""
+    command = [find_binary(), "run", "--rows=CREATE TABLE job (id int, due timestamptz)"]
+    command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
+    command += [f"--faults=delay,{fault}", "--only-series=3", *options]
+    command += ["--", sys.executable, WORKER, trait]
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    return result.returncode, " ".join((result.stdout + result.stderr).split())
+
+
+def long(*values):
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+@pytest.mark.parametrize(
+    ("fault", "trait", "expected"),
+    [
+        ("outage", "gives-up", "was refused 100 times, and has taken no job since"),
+        ("shutdown", "discards", "shutdown NEVER"),
+    ],
+)
+def test_a_violation(tmp_path, fault, trait, expected):
+    status, report = sweep(tmp_path, fault, trait)
+    assert status == 1, report
+    assert expected in report
+
+
+@pytest.mark.parametrize(
+    ("fault", "trait", "note"),
+    [
+        ("outage", "standby", None),
+        long("outage", "exits", None),
+        long("outage", "spins", None),
+        long("outage", "listens-once", "no longer listens on `jobs`"),
+        long("shutdown", "hands-back", None),
+        long("shutdown", "abandons", "still claimed, which then waited"),
+        long("shutdown", "no-handler", "was ended by SIGTERM at once"),
+        long("shutdown", "ignores", "was still running 30 s after SIGTERM"),
+    ],
+)
+def test_a_pass(tmp_path, fault, trait, note):
+    status, report = sweep(tmp_path, fault, trait)
+    assert status == 0, report
+    assert "at 3 of 3 points" in report
+    assert "it is unknown whether" not in report
+    assert report.count("note: outage_worker-") == bool(note), report
+    assert (note or "") in report
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.parametrize(("fault", "trait"), [("outage", "gives-up"), ("shutdown", "discards")])
+def test_a_real_server_confirms_a_violation(tmp_path, fault, trait):
+    _, report = sweep(tmp_path, fault, trait, "--confirm")
+    assert "confirmed on PostgreSQL" in report
+    assert "not confirmed" not in report
+
+
+@pytest.mark.parametrize(("now", "is_assumed"), [("%(now)s", True), ("now()", False)])
+def test_the_scope_says_that_a_lease_assumes_equal_clocks(rowlock, now, is_assumed):
+    def take(url):
+        with psycopg.connect(url, autocommit=True) as db:
+            sql = f"UPDATE lease SET n = n + 1, due = {now} + interval '30 s' WHERE due < {now}"
+            db.execute(sql, {"now": datetime.now(timezone.utc)})
+
+    rowlock.setup(
+        "CREATE TABLE lease (n int, due timestamptz); INSERT INTO lease VALUES (0, '2000-01-01')"
+    )
+    rowlock.process(take, count=2).faults("none").never("two", "SELECT n FROM lease WHERE n > 1")
+    assert ("all clocks equal" in rowlock.assert_holds().scope) == is_assumed

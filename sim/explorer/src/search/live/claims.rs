@@ -1,0 +1,174 @@
+//! Finds the jobs that a worker leaves claimed when it shuts down.
+//!
+//! Rowlock does not know the schema of a queue, so it follows the rows that the producer has inserted.
+//! A job is *still claimed* if it is unfinished, the worker was the last to write its row, and the
+//! worker has not written that row again after `SIGTERM`, as it would to hand the job back.
+
+use std::collections::BTreeMap;
+
+use rowlock_engine::trace::TraceEvent;
+use rowlock_model::Row;
+
+/// The process that has sent a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Writer {
+    /// The producer, while it adds the job with this number.
+    Producer(u32),
+    /// The worker with this index.
+    Worker(usize),
+    /// The worker with this index, after it has got `SIGTERM`.
+    Stopping(usize),
+}
+
+#[derive(Debug)]
+struct JobRow {
+    job: u32,
+    table: u32,
+    image: Row,
+    /// The worker that holds the job, as far as the writes show.
+    holder: Option<usize>,
+    /// The time at which that worker has exited, in microseconds.
+    left_at: Option<i64>,
+}
+
+/// A job that a worker has left claimed, and that was taken again later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeftJob {
+    pub(super) job: u32,
+    pub(super) worker: usize,
+    pub(super) waited_micros: i64,
+}
+
+/// The rows of the unfinished jobs of one episode.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    rows: Vec<JobRow>,
+    /// The writes of each connection's open transaction, each as a table, an old row and a new row.
+    uncommitted: BTreeMap<usize, Vec<Write>>,
+    pub(super) left: Option<LeftJob>,
+}
+
+type Write = (u32, Option<Row>, Option<Row>);
+
+impl Claims {
+    /// Records what a connection of `writer` has done at the time `now`.
+    pub(super) fn record(
+        &mut self,
+        connection: usize,
+        writer: Writer,
+        event: &TraceEvent,
+        now: i64,
+    ) {
+        let writes = self.uncommitted.entry(connection).or_default();
+        match event {
+            TraceEvent::Write { table, old, new } => {
+                writes.push((*table, old.clone(), new.clone()))
+            }
+            TraceEvent::RolledBack => writes.clear(),
+            TraceEvent::Committed(_) => {
+                for write in std::mem::take(writes) {
+                    self.commit(writer, write, now);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn commit(&mut self, writer: Writer, (table, old, new): Write, now: i64) {
+        let is_written = |row: &JobRow| row.table == table && Some(&row.image) == old.as_ref();
+        let Some(at) = self.rows.iter().position(is_written) else {
+            if let (Writer::Producer(job), None, Some(image)) = (writer, old, new) {
+                self.rows.push(JobRow {
+                    job,
+                    table,
+                    image,
+                    holder: None,
+                    left_at: None,
+                });
+            }
+            return;
+        };
+        let mut row = self.rows.remove(at);
+        if let Some(left_at) = row.left_at.take()
+            && let Some(worker) = row.holder.take()
+        {
+            self.left.get_or_insert(LeftJob {
+                job: row.job,
+                worker,
+                waited_micros: now - left_at,
+            });
+        }
+        row.holder = match writer {
+            Writer::Producer(_) => None,
+            // The job was finished or handed back, so its later writes do not matter.
+            Writer::Stopping(worker) if row.holder == Some(worker) => return,
+            Writer::Worker(worker) | Writer::Stopping(worker) => Some(worker),
+        };
+        self.rows.extend(new.map(|image| JobRow { image, ..row }));
+    }
+
+    /// Records an event that a property has counted, such as `job 7 handled`. The jobs whose numbers
+    /// occur in it count as finished.
+    pub(super) fn note_event(&mut self, line: &str) {
+        let numbers = line.split(|c: char| !c.is_ascii_digit());
+        for job in numbers.filter_map(|number| number.parse::<u32>().ok()) {
+            self.rows.retain(|row| row.job != job);
+        }
+    }
+
+    /// Records that all jobs so far are finished.
+    pub(super) fn note_completion(&mut self) {
+        self.rows.clear();
+    }
+
+    /// Records that a worker has handled `SIGTERM`, and has exited at the time `now`.
+    pub(super) fn note_exit(&mut self, worker: usize, now: i64) {
+        for row in self
+            .rows
+            .iter_mut()
+            .filter(|row| row.holder == Some(worker))
+        {
+            row.left_at = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Writer::{Producer, Stopping, Worker};
+    use rowlock_model::Value;
+
+    use super::*;
+
+    /// Lets `writers` change the row of job 4 in turn. Worker 0 then reports `event` and exits, and
+    /// worker 1 takes the job 9 microseconds later.
+    fn left_after(writers: &[Writer], event: &str) -> Option<LeftJob> {
+        let mut claims = Claims::default();
+        let mut old = None;
+        for (version, writer) in (0..).zip([&[Producer(4)], writers, &[Worker(1)]].concat()) {
+            if writer == Worker(1) {
+                claims.note_event(event);
+                claims.note_exit(0, 1);
+            }
+            let new = Some(Row::from([Value::Int(version)]));
+            let old = std::mem::replace(&mut old, new.clone());
+            claims.record(0, writer, &TraceEvent::Write { table: 1, old, new }, 10);
+            claims.record(0, writer, &TraceEvent::Committed(None), 10);
+        }
+        claims.left
+    }
+
+    #[test]
+    fn a_job_is_left_claimed_unless_it_is_finished_or_handed_back() {
+        let left = Some(LeftJob {
+            job: 4,
+            worker: 0,
+            waited_micros: 9,
+        });
+        assert_eq!(left_after(&[Worker(0)], "job 14 handled"), left);
+        assert_eq!(left_after(&[Stopping(0)], ""), left);
+        assert_eq!(left_after(&[], ""), None);
+        assert_eq!(left_after(&[Worker(0)], "job 4 handled"), None);
+        assert_eq!(left_after(&[Worker(0), Stopping(0), Stopping(0)], ""), None);
+    }
+}

@@ -1,0 +1,165 @@
+//! Keeps track of the workers that may not have recovered from a lost connection.
+//!
+//! A worker is *in doubt* from an outage or a lost connection until it finishes a job that was added
+//! later, or is restarted. The module `solo` tests the workers that are still in doubt.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::Dialect;
+use rowlock_model::sql_text::Statement;
+
+/// What is known about a worker that is in doubt.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Doubt {
+    /// The number of jobs that had been added when the worker last lost a connection.
+    jobs: u32,
+    /// How many of the worker's attempts to connect have failed since it came into doubt.
+    pub(super) refusals: u64,
+}
+
+/// A `LISTEN` whose connection was lost, and that the worker has not repeated.
+#[derive(Debug)]
+struct LostListener {
+    channel: String,
+    /// For how long an episode has waited for the repetition, in microseconds.
+    waited: Option<i64>,
+}
+
+/// The doubts about the running workers. All maps have the index of a process as their key.
+#[derive(Debug, Default)]
+pub(super) struct Doubts {
+    pub(super) workers: BTreeMap<usize, Doubt>,
+    /// The index in the path of each worker's latest statement.
+    pub(super) last_statements: BTreeMap<usize, usize>,
+    /// The connection and the channel of each worker's latest `LISTEN`.
+    listeners: BTreeMap<usize, (usize, String)>,
+    lost_listeners: BTreeMap<usize, LostListener>,
+}
+
+impl Doubts {
+    /// Records that a worker has lost the `connections`, after `jobs` jobs were added.
+    pub(super) fn note_loss(&mut self, worker: usize, connections: &[usize], jobs: u32) {
+        self.workers.entry(worker).or_default().jobs = jobs;
+        if self
+            .listeners
+            .get(&worker)
+            .is_some_and(|(at, _)| connections.contains(at))
+            && let Some((_, channel)) = self.listeners.remove(&worker)
+        {
+            self.lost_listeners.insert(
+                worker,
+                LostListener {
+                    channel,
+                    waited: None,
+                },
+            );
+        }
+    }
+
+    /// Records a request of a worker that has not failed. `step` is its index in the path.
+    pub(super) fn note_statement(
+        &mut self,
+        worker: usize,
+        connection: usize,
+        sql: &str,
+        step: usize,
+    ) {
+        self.last_statements.insert(worker, step);
+        // Splitting every request into statements would cost much more than this search.
+        if !sql.to_ascii_lowercase().contains("listen") {
+            return;
+        }
+        for statement in Statement::batch(sql, Dialect::Postgres) {
+            if statement.is(0, &["listen"])
+                && let Some(channel) = statement.tokens().get(1).and_then(|token| token.name())
+            {
+                self.listeners
+                    .insert(worker, (connection, channel.to_owned()));
+                // Any channel counts, because a worker may generate a new name for each connection.
+                self.lost_listeners.remove(&worker);
+            } else if statement.is(0, &["unlisten"]) {
+                // A pool may send `UNLISTEN *` on each connection that is returned to it.
+                self.listeners.retain(|_, (at, _)| *at != connection);
+            }
+        }
+    }
+
+    /// Records that a worker has finished a job whose number is greater than `earlier_jobs`.
+    pub(super) fn note_finished_job(&mut self, worker: usize, earlier_jobs: u32) {
+        self.workers
+            .retain(|at, doubt| *at != worker || doubt.jobs > earlier_jobs);
+    }
+
+    /// Records that a worker has exited or crashed.
+    pub(super) fn note_end(&mut self, worker: usize) {
+        self.workers.remove(&worker);
+        self.listeners.remove(&worker);
+        self.lost_listeners.remove(&worker);
+    }
+
+    /// Returns the workers in doubt, beginning with the one that has sent nothing for the longest time.
+    pub(super) fn suspects(&self) -> Vec<usize> {
+        let mut suspects = Vec::from_iter(self.workers.keys().copied());
+        suspects.sort_by_key(|worker| self.last_statements.get(worker));
+        suspects
+    }
+
+    /// Returns whether a worker has not repeated its `LISTEN`, and no episode has waited for that.
+    pub(super) fn awaits_listener(&self) -> bool {
+        self.lost_listeners
+            .values()
+            .any(|lost| lost.waited.is_none())
+    }
+
+    /// Records that an episode has waited for `micros` for the workers to listen again.
+    pub(super) fn note_wait(&mut self, micros: i64) {
+        for lost in self.lost_listeners.values_mut() {
+            lost.waited.get_or_insert(micros);
+        }
+    }
+
+    /// Returns a worker that handles jobs again without having repeated its `LISTEN`, with the channel
+    /// and the microseconds that it was given. A former leader that has become a standby handles no
+    /// jobs, and need not listen.
+    pub(super) fn polling_listener(&self) -> Option<(usize, &str, i64)> {
+        let mut recovered = self
+            .lost_listeners
+            .iter()
+            .filter(|(worker, _)| !self.workers.contains_key(worker));
+        recovered.find_map(|(worker, lost)| Some((*worker, &*lost.channel, lost.waited?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_job_or_a_restart_ends_a_doubt() {
+        let mut doubts = Doubts::default();
+        doubts.note_loss(0, &[], 3);
+        doubts.note_loss(1, &[], 3);
+        doubts.note_statement(0, 0, "SELECT 1", 9);
+        doubts.note_finished_job(0, 2);
+        assert_eq!(doubts.suspects(), [1, 0]);
+        doubts.note_finished_job(0, 3);
+        doubts.note_end(1);
+        assert!(doubts.suspects().is_empty());
+    }
+
+    #[test]
+    fn a_missing_listen_counts_only_for_a_worker_that_handles_jobs() {
+        let mut doubts = Doubts::default();
+        doubts.note_statement(0, 4, r#"SET a = 1; LISTEN "jobs""#, 0);
+        doubts.note_statement(0, 5, "UNLISTEN *", 1);
+        doubts.note_loss(0, &[5], 1);
+        assert!(!doubts.awaits_listener());
+        doubts.note_loss(0, &[4], 1);
+        doubts.note_wait(7);
+        assert_eq!(doubts.polling_listener(), None);
+        doubts.note_finished_job(0, 1);
+        assert_eq!(doubts.polling_listener(), Some((0, "jobs", 7)));
+        doubts.note_statement(0, 6, "listen jobs", 2);
+        assert_eq!(doubts.polling_listener(), None);
+    }
+}

@@ -1,0 +1,117 @@
+//! What a program sees of an outage of its database and of its own shutdown, on every backend.
+
+use rowlock_model::client_action::Disruption;
+use rowlock_model::{DbError, Dialect, ErrorClass};
+use rowlock_supervisor::REFUSALS_PER_TIMER;
+
+use super::Instance;
+
+/// What a backend must do with a new connection of a program.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Admission {
+    /// The backend serves the connection.
+    #[default]
+    Accept,
+    /// The backend answers PostgreSQL's startup message with this error, and closes the connection.
+    Reject(DbError),
+    /// The backend serves the connection only when the outage is over. This stops a program that
+    /// retries without sleeping, so that time can pass.
+    Postpone,
+}
+
+/// Whether the database serves a program.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Ready,
+    Down,
+    Starting,
+}
+
+/// The state of the database from the point of view of one program.
+#[derive(Debug, Default)]
+pub(super) struct Availability {
+    stage: Stage,
+    /// The number of connections that were [rejected](Admission::Reject).
+    rejections: u64,
+    /// The number of those since a timer of the program last expired.
+    pub(super) recent_rejections: u32,
+}
+
+impl Availability {
+    pub(super) fn new(is_down: bool) -> Availability {
+        Availability {
+            stage: if is_down { Stage::Down } else { Stage::Ready },
+            ..Availability::default()
+        }
+    }
+}
+
+/// Returns the error that a real server sends on a connection before `disruption` closes it, if it
+/// sends any. `is_busy` says whether the client is waiting for the result of a statement.
+pub fn closing_error(disruption: Disruption, dialect: Dialect, is_busy: bool) -> Option<DbError> {
+    match dialect {
+        _ if disruption != Disruption::ServerStops => None,
+        Dialect::Postgres => Some(DbError::postgres(
+            "57P01",
+            "terminating connection due to administrator command",
+        )),
+        Dialect::MySql if is_busy => {
+            let error = DbError::new(
+                ErrorClass::ConnectionLost,
+                "1053",
+                "Server shutdown in progress",
+            );
+            Some(error.with_sqlstate("08S01"))
+        }
+        _ => None,
+    }
+}
+
+impl Instance {
+    /// Sends the idle program `SIGTERM`, or changes what happens to its new connections. The caller
+    /// must close the existing connections if the disruption ends them. This has no effect on a
+    /// program without a supervisor.
+    pub fn disrupt(&mut self, disruption: Disruption) {
+        self.note_input();
+        let Some(supervisor) = self.process.supervisor() else {
+            return;
+        };
+        self.availability.stage = match disruption {
+            Disruption::Terminate => return supervisor.terminate(),
+            Disruption::ServerStops | Disruption::ServerFails | Disruption::StartWithoutServer => {
+                Stage::Down
+            }
+            Disruption::ServerStarts => Stage::Starting,
+            Disruption::ServerIsReady => Stage::Ready,
+        };
+        supervisor.set_server_down(self.availability.stage == Stage::Down);
+    }
+
+    /// Decides what the caller must do with a connection that the program has just opened.
+    pub fn admit(&mut self) -> Admission {
+        let availability = &mut self.availability;
+        match availability.stage {
+            Stage::Ready => Admission::Accept,
+            Stage::Starting if availability.recent_rejections < REFUSALS_PER_TIMER => {
+                availability.rejections += 1;
+                availability.recent_rejections += 1;
+                Admission::Reject(DbError::postgres(
+                    "57P03",
+                    "the database system is starting up",
+                ))
+            }
+            Stage::Starting | Stage::Down => Admission::Postpone,
+        }
+    }
+
+    /// Returns whether an outage keeps the program from using its database.
+    pub fn is_in_outage(&self) -> bool {
+        self.availability.stage != Stage::Ready
+    }
+
+    /// Returns how many attempts of the program to connect have failed because of outages.
+    pub fn refusals(&self) -> u64 {
+        self.availability.rejections + self.supervisor().map_or(0, |s| s.usage().refusals)
+    }
+}
