@@ -143,7 +143,10 @@ impl LiveProgram for Shared {
     }
 
     fn note_lost_session(&self) {
-        self.0.borrow().greeting.pings.note_lost_session();
+        let histories = self.0.borrow();
+        if !histories.has_outage {
+            histories.greeting.pings.note_lost_session();
+        }
     }
 
     fn forget(&self) {
