@@ -33,8 +33,8 @@ pub struct StackFrame {
     /// The ORM through which this line reached the driver. Only the innermost frame can have one.
     pub orm: Option<Orm>,
     /// The file and line from which an installed package called the ORM or the driver on behalf of
-    /// this line, such as `django_otp/models.py:320`. Only the innermost frame and the
-    /// [definition](Mention::Definition) of a view can have one.
+    /// this line, with the function if it is known, as in `django_otp/models.py:320, in verify`. Only
+    /// the innermost frame and the [definition](Mention::Definition) of a view can have one.
     pub library: Option<String>,
     /// How much of the SQL statement, such as its table and columns, the source of this frame's
     /// function names.

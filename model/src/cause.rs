@@ -190,6 +190,7 @@ pub enum Fact {
         takeover: usize,
     },
     /// This step is a crash, a lost connection, a cancellation, a timeout or an advance of the clock.
+    /// If the step is an ordinary request of a program, that program has timed out waiting for the reply.
     Fault(usize),
     /// The server executed the statement of this step, but its client had stopped waiting for it.
     Discarded(usize),

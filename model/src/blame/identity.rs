@@ -138,10 +138,12 @@ fn condition(statement: &Statement<'_>) -> Range<usize> {
 }
 
 /// Returns the source text of the call at a frame, with all whitespace removed. That is the frame's
-/// line, and the following lines for as long as a bracket is open.
+/// line, and the following lines for as long as a bracket is open. Only the first four lines count, so
+/// that the signatures in a baseline do not depend on the length of an excerpt.
 fn call_text(frame: &StackFrame) -> String {
     let mut text = String::new();
-    for (_, line) in frame.excerpt.iter().filter(|(at, _)| *at >= frame.line) {
+    let lines = frame.excerpt.iter().filter(|(at, _)| *at >= frame.line);
+    for (_, line) in lines.take(4) {
         text.extend(line.split_whitespace());
         if text.matches(['(', '[', '{']).count() <= text.matches([')', ']', '}']).count() {
             break;
