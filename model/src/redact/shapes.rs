@@ -22,6 +22,10 @@ pub(super) const MIN_KEY_LEN: usize = 20;
 /// The schemes of the header `Authorization` (RFC 9110, section 11.4).
 const SCHEMES: [&str; 3] = ["Basic ", "Bearer ", "Token "];
 
+/// The words in the schemes of database URLs, as in `postgresql+psycopg`. The user name in such a URL
+/// is a role, which a reader needs in order to connect.
+const DATABASE_SCHEMES: [&str; 3] = ["postgres", "mysql", "mariadb"];
+
 /// How many bytes before a separator are examined for a name.
 const MAX_NAME_LEN: usize = 80;
 
@@ -40,14 +44,30 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
             found.push(value);
         }
     }
-    // A URL with a token in place of a user, as in `https://TOKEN@host`.
-    for (at, separator) in text.match_indices("://") {
-        let user = run(text, at + separator.len(), is_key_char);
-        if text[user.end..].starts_with('@') && Kind::Mention.admits(&text[user.clone()]) {
-            found.push(user);
-        }
-    }
+    found.extend(
+        text.match_indices("://")
+            .filter_map(|(at, _)| url_user(text, at)),
+    );
     found
+}
+
+/// Returns the range of the user name in the URL whose `://` is at byte `at`, if that name is a
+/// credential. Without a password it is one, as in `https://KEY@errors.example.org/1`, unless the URL
+/// is that of a database. Any other name must look like a key, as in `https://KEY:x-oauth-basic@host`.
+fn url_user(text: &str, at: usize) -> Option<Range<usize>> {
+    let start = at + "://".len();
+    let rest = &text[start..];
+    // These are the characters of `userinfo` (RFC 3986, section 3.2.1), except those that usually end
+    // a URL in other text, and the `*` of a mask.
+    let end = rest.find(|c: char| !c.is_alphanumeric() && !"-._~%!$&+=:".contains(c))?;
+    let (user, password) = rest[..end].split_once(':').unwrap_or((&rest[..end], ""));
+    let before = text[..at].trim_end_matches(|c: char| c.is_ascii_alphanumeric() || c == '+');
+    let scheme = text[before.len()..at].to_ascii_lowercase();
+    let is_database = DATABASE_SCHEMES.iter().any(|name| scheme.contains(name));
+    let is_secret =
+        Kind::Mention.admits(user) || (!is_database && (password.is_empty() || is_generated(user)));
+    (rest[end..].starts_with('@') && !user.is_empty() && is_secret)
+        .then_some(start..start + user.len())
 }
 
 fn is_key_char(c: char) -> bool {

@@ -101,6 +101,21 @@ fn collected_passwords_do_not_mask_ordinary_words() {
 }
 
 #[test]
+fn the_user_name_of_a_url_can_be_its_credential() {
+    for marked in [
+        "init(dsn='https://<examplePublicKey>@errors.example.org/1')",
+        "https://<123e4567-e89b-12d3-a456-426614174000>@host nats://<a%2Bb=>@host",
+        "https://<key>:@host https://<9f8e7d6c5b4a>:<x-oauth-basic>@host amqp://shop:<pw>@host",
+        "postgresql://postgres@db mysql+pymysql://root@db https://example.org/@me https://@host",
+    ] {
+        check(&Secrets::none(), marked);
+    }
+    let mut secrets = Secrets::none();
+    secrets.add_variable("TRACKER", "https://9f8e7d6c5b4a@errors.example.org/1");
+    check(&secrets, "sent with <9f8e7d6c5b4a>");
+}
+
+#[test]
 fn hostile_text_takes_linear_time() {
     for unit in [
         "://",
