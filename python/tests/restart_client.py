@@ -21,6 +21,7 @@ def connect():
     if IS_POSTGRES:
         return psycopg.connect(URL.geturl(), autocommit=True).cursor()
     login = {"user": URL.username, "password": URL.password or "", "database": URL.path[1:]}
+    login["ssl_disabled"] = True
     return pymysql.connect(host=URL.hostname, port=URL.port, autocommit=True, **login).cursor()
 
 

@@ -35,7 +35,7 @@ def long(*values):
 @pytest.mark.parametrize(
     ("fault", "trait", "expected"),
     [
-        ("outage", "gives-up", "was refused 100 times, and has taken no job since"),
+        ("outage", "gives-up", "was refused 100 times, and has finished no new job since"),
         ("shutdown", "discards", "shutdown NEVER"),
     ],
 )
@@ -87,4 +87,4 @@ def test_the_scope_says_that_a_lease_assumes_equal_clocks(rowlock, now, is_assum
         "CREATE TABLE lease (n int, due timestamptz); INSERT INTO lease VALUES (0, '2000-01-01')"
     )
     rowlock.process(take, count=2).faults("none").never("two", "SELECT n FROM lease WHERE n > 1")
-    assert ("all clocks equal" in rowlock.assert_holds().scope) == is_assumed
+    assert ("all clocks equal" in str(rowlock.assert_holds())) == is_assumed

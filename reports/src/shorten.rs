@@ -11,7 +11,7 @@ use crate::layout::{truncate, width};
 pub(crate) fn shorten_statement(statement: &Statement, limit: usize) -> String {
     match statement.action() {
         Some(ClientAction::Receive(request)) => truncate(&mask(&one_line(request)), limit),
-        Some(ClientAction::Call(_) | ClientAction::UseFile(_)) => {
+        Some(ClientAction::Call(_) | ClientAction::UseFile(_) | ClientAction::Disrupt(_)) => {
             truncate(&mask(&one_line(&statement.sql)), limit)
         }
         _ => shorten(&statement.sql, limit),

@@ -153,6 +153,13 @@ struct Failure {
 }
 
 impl Failure {
+    /// Returns whether a job is lost although the only fault was an outage of idle workers. They have
+    /// then probably all stalled.
+    fn is_lost_in_idle_outage(&self) -> bool {
+        self.wait_micros.is_some()
+            && matches!(&self.deployment.injected_faults[..], [only] if only.fault.injection.is_idle_outage())
+    }
+
     /// Returns the stalled worker, if that is why a job is lost.
     fn stall(&self) -> Option<Stall> {
         self.deployment.stall.filter(|_| self.wait_micros.is_some())
@@ -469,13 +476,10 @@ impl<'a> SeriesRun<'a> {
             && result.is_ok()
             && (work::spent() < end || !self.tally.faults.row(Some(kind)).is_checked())
         {
-            let mut plan = Plan::orderly(sampler, has_producer.into(), Some(fault));
-            // The first outage of idle workers has no job, and they are tested right after it. A later
-            // fault could make a stalled worker exit, and so hide it.
-            let is_first_outage = !fault.injection.is_at_place() && self.begun == earlier;
-            if is_first_outage {
-                plan.arrivals.clear();
-            }
+            let plan = Plan::orderly(sampler, has_producer.into(), Some(fault));
+            // The workers are tested right after the first outage. A later fault could make a stalled
+            // worker exit, and so hide it.
+            let is_first_outage = fault.injection.is_idle_outage() && self.begun == earlier;
             result = self.play(plan, progress);
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.tally.strike);
@@ -708,7 +712,7 @@ impl<'a> SeriesRun<'a> {
         mut found: Failure,
         mut plans: Vec<Plan>,
     ) -> Result<Failure, ExploreError> {
-        if found.stall().is_some() {
+        if found.stall().is_some() || found.is_lost_in_idle_outage() {
             return Ok(self.shrink_stall(found));
         }
         // The pauses and the earlier episodes may have mattered only because they let time pass, so

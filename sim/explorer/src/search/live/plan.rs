@@ -167,6 +167,10 @@ impl Injection {
         }
     }
 
+    pub(super) fn is_idle_outage(self) -> bool {
+        matches!(self, Injection::Outage(Moment::Idle, _))
+    }
+
     /// Returns whether the fault strikes at its place, as opposed to an idle or starting worker.
     pub(super) fn is_at_place(self) -> bool {
         !matches!(self.moment(), Some(Moment::Idle | Moment::Starting))

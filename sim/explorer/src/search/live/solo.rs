@@ -222,7 +222,8 @@ impl SeriesRun<'_> {
     }
 
     /// Returns a run in which one of the faults of `found` suffices to stall a worker, with an outage
-    /// that is as short as possible. Returns `found` if there is none.
+    /// that is as short as possible. If `found` has only lost a job, so may the result. Returns `found`
+    /// if there is no such run.
     pub(super) fn shrink_stall(&mut self, found: Failure) -> Failure {
         let faults = found
             .deployment
@@ -244,6 +245,16 @@ impl SeriesRun<'_> {
                 && let Err(Halt::Failed(simpler)) = self.run_solo(&[plan, solo_plan(worker, 0)])
                 && simpler.stall().is_some()
             {
+                return *simpler;
+            }
+            // The notification of a solo's job can revive a worker, or make it exit. That of a job
+            // which arrives during the outage reaches nobody.
+            let with_job = |fault| [Plan::orderly(&mut Sampler::new(0, 0), 1, fault)];
+            if found.stall().is_none()
+                && let Err(Halt::Failed(mut simpler)) = self.rerun(&with_job(Some(fault)))
+                && simpler.property == found.property
+            {
+                simpler.needs_fault = self.rerun(&with_job(None)).is_ok();
                 return *simpler;
             }
         }

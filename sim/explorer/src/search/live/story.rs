@@ -95,7 +95,7 @@ fn describe_doubt(label: &str, doubt: Doubt, last: Option<usize>, is_silent: boo
         1 => format!("`{label}` was refused once"),
         count => format!("`{label}` was refused {count} times"),
     };
-    text += ", and has taken no job since; it is still alive, so nothing restarts it";
+    text += ", and has finished no new job since; it is still alive, so nothing restarts it";
     if let Some(last) = last.filter(|_| is_silent) {
         text += &format!("; its last statement was in step {}", last + 1);
     }
@@ -244,17 +244,21 @@ pub(super) fn tell(
         };
         named.extend((last.step..events.len()).filter(|at| is_shown(&events[*at])));
     }
-    if failure.wait_micros.is_some() {
-        // A worker that still polls is probably not the reason why the job is lost.
+    if failure.wait_micros.is_some() && stall.is_none() {
+        // If a fault strikes during a job, a worker that still polls is probably not the cause.
         let doubts = &failure.deployment.doubts;
         for (&worker, &doubt) in &doubts.workers {
-            if let Some(&last) = doubts.last_statements.get(&worker)
-                && injected_faults.iter().any(|fault| last < fault.step)
-            {
+            let is_before_fault =
+                |last: &usize| injected_faults.iter().any(|fault| *last < fault.step);
+            let is_silent = doubts
+                .last_statements
+                .get(&worker)
+                .is_some_and(is_before_fault);
+            if is_silent || failure.is_lost_in_idle_outage() {
                 let label = &global.config.actors[worker].name;
                 let last = last_statement(events, worker);
                 named.extend(last);
-                notes.push(Note::hint(describe_doubt(label, doubt, last, true)));
+                notes.push(Note::hint(describe_doubt(label, doubt, last, is_silent)));
             }
         }
     }
