@@ -126,7 +126,8 @@ impl<'a> Episodes<'a> {
         on_progress: &mut OnProgress<'_>,
     ) -> Option<Finished> {
         let runner = self.runner.as_ref().ok()?;
-        let (fault, is_sweep) = purpose(&self.case.bounds.faults(), number);
+        let kinds = self.case.bounds.faults();
+        let (fault, is_sweep) = purpose(&kinds, number);
         if let Some(last) = self.finished.last() {
             self.listener.interim(&last.attempt);
         }
@@ -140,6 +141,10 @@ impl<'a> Episodes<'a> {
             // Only the first violation is shown.
             shrinking_steps: if self.are_decisive() {
                 0
+            } else if fault.is_some_and(FaultKind::needs_episodes) && fault.as_ref() == kinds.last()
+            {
+                // Each attempt waits for a lost job, and no later row needs the steps.
+                Budget::DEFAULT_STEPS
             } else {
                 Budget::DEFAULT_STEPS / 4
             },
