@@ -221,7 +221,11 @@ impl<'a> Check<'a> {
                     .sweep(&self.meter, on_progress);
             }
             Next::Sample => {
-                let steps = self.meter.left().min(self.optional_steps());
+                let steps = match self.options.budget.or(self.case.live.budget) {
+                    Some(_) => self.meter.left().min(self.optional_steps()),
+                    // The larger default for all kinds of faults is meant for their sweep.
+                    None => Budget::DEFAULT_STEPS.saturating_sub(self.meter.used()),
+                };
                 if let Some(episodes) = &mut self.episodes {
                     episodes.sample(steps, &self.meter, on_progress);
                 }
