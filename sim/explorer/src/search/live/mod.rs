@@ -536,7 +536,7 @@ impl<'a> SeriesRun<'a> {
                 .row(struck.map(|fault| fault.injection.kind()))
                 .episodes += 1;
         } else {
-            self.tally.strike = Strike::Unreached;
+            self.tally.strike = Strike::Discarded;
             self.plans.clear();
         }
         match result {

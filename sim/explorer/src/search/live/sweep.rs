@@ -21,6 +21,8 @@ pub(super) enum Strike {
     Impossible,
     /// The fault was injected.
     Hit,
+    /// The episode cannot be judged, for example because its timers were later than the bounds allow.
+    Discarded,
 }
 
 /// The faults of a sweep that remain, and the points at which earlier ones have struck.
@@ -30,6 +32,8 @@ pub(super) struct Sweep {
     /// The places that an episode has failed to reach. Each gets one more episode.
     unreached: BTreeSet<Place>,
     hit: BTreeSet<Place>,
+    /// The places at which the last attempt of some fault was discarded.
+    discarded: BTreeSet<Place>,
 }
 
 impl Sweep {
@@ -148,9 +152,10 @@ impl Sweep {
         match strike {
             _ if !fault.injection.is_at_place() => {}
             Strike::Hit => drop(self.hit.insert(fault.place)),
-            Strike::Unreached if self.unreached.insert(fault.place) => {
+            Strike::Unreached | Strike::Discarded if self.unreached.insert(fault.place) => {
                 self.remaining.push_back(fault);
             }
+            Strike::Discarded => drop(self.discarded.insert(fault.place)),
             Strike::Unreached | Strike::Impossible => {}
         }
     }
@@ -163,7 +168,8 @@ impl Sweep {
     /// Returns the number of points at which all planned faults were tried and one has struck, and
     /// the number of all points. A place at which the fault is impossible is no point.
     pub(super) fn coverage(&self) -> (u64, u64) {
-        let open = BTreeSet::from_iter(self.remaining.iter().map(|fault| fault.place));
+        let mut open = self.discarded.clone();
+        open.extend(self.remaining.iter().map(|fault| fault.place));
         let all = &(&self.hit | &self.unreached) | &open;
         ((&self.hit - &open).len() as u64, all.len() as u64)
     }
@@ -207,6 +213,17 @@ mod tests {
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
         );
+    }
+
+    #[test]
+    fn a_point_is_not_covered_if_the_episodes_of_one_of_its_faults_were_discarded() {
+        let mut sweep = sweep(FaultKind::Drop);
+        sweep.record(Strike::Hit);
+        sites(&mut sweep, |site| match site {
+            2 => Strike::Discarded,
+            _ => Strike::Hit,
+        });
+        assert_eq!(sweep.coverage(), (1, 2));
     }
 
     #[test]
