@@ -406,7 +406,7 @@ impl<'a> SeriesRun<'a> {
             self.play(Plan::orderly(sampler, 1, None), progress)?;
             // A later fault cannot hit a statement or event that occurs only at startup.
             self.tally.places.clear();
-            self.play(faultless(sampler, 2, SETTLING), progress)?;
+            self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
         } else {
             self.play(faultless(sampler, 0, FINAL_SETTLING), progress)?;
             let mut processes = self.run.global.state.processes.iter();
@@ -476,7 +476,8 @@ impl<'a> SeriesRun<'a> {
             && result.is_ok()
             && (work::spent() < end || !self.tally.faults.row(Some(kind)).is_checked())
         {
-            let plan = Plan::orderly(sampler, has_producer.into(), Some(fault));
+            let jobs = usize::from(has_producer) * sweep.jobs_for(fault);
+            let plan = Plan::orderly(sampler, jobs, Some(fault));
             // The workers are tested right after the first outage. A later fault could make a stalled
             // worker exit, and so hide it.
             let is_first_outage = fault.injection.is_idle_outage() && self.begun == earlier;

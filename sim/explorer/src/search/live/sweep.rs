@@ -11,6 +11,9 @@ use rowlock_model::schedule::Loss;
 use super::places::{Place, PlaceKind};
 use super::plan::{BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, Wakener};
 
+/// The number of jobs that arrive together in the episode that finds the places.
+pub(super) const BATCH_JOBS: usize = 2;
+
 /// What became of the fault that was planned for an episode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Strike {
@@ -144,6 +147,16 @@ impl Sweep {
         self.remaining.front().copied()
     }
 
+    /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
+    /// a worker sends some statements only for a batch, such as `DELETE ... WHERE id IN ($1, $2)`.
+    pub(super) fn jobs_for(&self, fault: Fault) -> usize {
+        if self.unreached.contains(&fault.place) {
+            BATCH_JOBS
+        } else {
+            1
+        }
+    }
+
     /// Records what became of the [upcoming](Self::upcoming) fault, and moves on to the next.
     pub(super) fn record(&mut self, strike: Strike) {
         let Some(fault) = self.remaining.pop_front() else {
@@ -224,6 +237,18 @@ mod tests {
             _ => Strike::Hit,
         });
         assert_eq!(sweep.coverage(), (1, 2));
+    }
+
+    #[test]
+    fn a_place_that_one_job_has_not_reached_gets_a_batch() {
+        let mut sweep = sweep(FaultKind::Drop);
+        while let Some(fault) = sweep.upcoming() {
+            sweep.record(match (fault.place.site, sweep.jobs_for(fault)) {
+                (4, 1) => Strike::Unreached,
+                _ => Strike::Hit,
+            });
+        }
+        assert_eq!(sweep.coverage(), (2, 2));
     }
 
     #[test]
