@@ -35,7 +35,8 @@ pub(super) struct Sweep {
     /// The places that an episode has failed to reach. Each gets one more episode.
     unreached: BTreeSet<Place>,
     hit: BTreeSet<Place>,
-    /// The places at which the last attempt of some fault was discarded.
+    /// The places at which an episode was discarded. Each gets one more episode, but never counts as
+    /// covered, since the discarded one may have shown a bug.
     discarded: BTreeSet<Place>,
 }
 
@@ -165,11 +166,13 @@ impl Sweep {
         match strike {
             _ if !fault.injection.is_at_place() => {}
             Strike::Hit => drop(self.hit.insert(fault.place)),
-            Strike::Unreached | Strike::Discarded if self.unreached.insert(fault.place) => {
+            Strike::Unreached if self.unreached.insert(fault.place) => {
                 self.remaining.push_back(fault);
             }
-            Strike::Discarded => drop(self.discarded.insert(fault.place)),
-            Strike::Unreached | Strike::Impossible => {}
+            Strike::Discarded if self.discarded.insert(fault.place) => {
+                self.remaining.push_back(fault);
+            }
+            Strike::Unreached | Strike::Discarded | Strike::Impossible => {}
         }
     }
 
@@ -229,11 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn a_point_is_not_covered_if_the_episodes_of_one_of_its_faults_were_discarded() {
+    fn a_point_is_not_covered_if_one_of_its_episodes_was_discarded() {
         let mut sweep = sweep(FaultKind::Drop);
         sweep.record(Strike::Hit);
+        sweep.record(Strike::Discarded);
         sites(&mut sweep, |site| match site {
-            2 => Strike::Discarded,
+            2 => Strike::Unreached,
             _ => Strike::Hit,
         });
         assert_eq!(sweep.coverage(), (1, 2));
