@@ -579,7 +579,8 @@ impl Reducer {
             return false;
         }
         // A program that measures time can tell a pause before this reply from a pause after it.
-        if global.config.time_use[trie].measures_time {
+        let may_pause = budget.delays + budget.clock > 0 || global.effects.follows_pause;
+        if may_pause && global.config.time_use[trie].measures_time {
             return false;
         }
         // A timeout of the program may fire before the reply, but only if the clock advances first.

@@ -60,6 +60,7 @@ impl GlobalState {
         self.effects.request = None;
         self.effects.waits = false;
         self.effects.pauses = false;
+        self.effects.follows_pause = false;
         self.effects.finished = false;
         self.effects.entered.clear();
         let is_tracked = self.config.tracks_footprints

@@ -556,6 +556,7 @@ impl GlobalState {
     /// outstanding and to which the program does not react. The reply then stays delayed until a
     /// later timer, or may arrive now if this is the [last](TimerKind::LastSilent) such timer.
     pub(super) fn begin_step(&mut self, process: usize, request: u32) {
+        self.effects.follows_pause = self.pause(process).is_paused();
         match self.timeout_of(process, request).map(|wake| wake.kind) {
             None => self.set_pause(process, Pause::default()),
             Some(TimerKind::Visible) => self.time_out(process),

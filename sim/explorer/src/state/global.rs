@@ -265,6 +265,8 @@ pub(crate) struct StepEffects {
     pub(crate) response: Option<Response>,
     pub(crate) waits: bool,
     pub(crate) pauses: bool,
+    /// Whether a delay had paused the program before this step.
+    pub(crate) follows_pause: bool,
     /// The trie nodes that processes moved to during the step, each with the index of its process.
     pub(crate) entered: Vec<(u8, NodeId)>,
     pub(crate) finished: bool,
