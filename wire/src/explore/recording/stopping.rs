@@ -64,6 +64,9 @@ struct Sequel<'a> {
     behavior: Option<Behavior>,
     outstanding: VecDeque<(usize, ClientRequest)>,
     conditions: BTreeMap<usize, Condition>,
+    /// The results of [`Recording::reply_to`] so far. That reads the whole recording, and a worker
+    /// sends the same few requests after each wake-up.
+    known_replies: Vec<(ClientRequest, Option<&'a ClientReply>)>,
     inputs: usize,
     /// Whether the run has ended for a reason other than its own behavior, such as a time limit.
     is_lost: bool,
@@ -90,16 +93,27 @@ impl<'a> Sequel<'a> {
             behavior: Some(behavior),
             outstanding: VecDeque::new(),
             conditions: BTreeMap::new(),
+            known_replies: Vec::new(),
             inputs: 0,
             is_lost: false,
         }
     }
 
+    fn recorded_reply(&mut self, request: &ClientRequest) -> Option<&'a ClientReply> {
+        let mut known = self.known_replies.iter();
+        if let Some((_, reply)) = known.find(|(sent, _)| are_interchangeable(sent, request)) {
+            return *reply;
+        }
+        let reply = self.recording.reply_to(request, self.path);
+        self.known_replies.push((request.clone(), reply));
+        reply
+    }
+
     /// Returns a recorded reply that fits `request`. If there is none, asks the simulated server,
     /// which has the initial rows. Returns `None` if that fails too.
     fn reply(&mut self, session: usize, request: &ClientRequest) -> Option<ClientReply> {
+        let recorded = self.recorded_reply(request).cloned();
         let condition = self.conditions.entry(session).or_default();
-        let recorded = self.recording.reply_to(request, self.path).cloned();
         let reply = recorded.or_else(|| {
             let mut reply = ask(&mut **self.server.as_mut()?, &condition.settings, request)?;
             condition.adapt(&mut reply);
