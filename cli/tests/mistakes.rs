@@ -86,6 +86,13 @@ fn a_program_that_fails_alone_is_an_error_and_one_that_fails_in_a_race_is_a_viol
 }
 
 #[test]
+fn a_benchmark_must_outlast_its_handler() {
+    let directory = directory();
+    let checked = rowlock(directory.path(), &["bench", "claims", "--handler=200ms"]);
+    assert_reports(&checked, 2, &["--duration 150ms is too short"]);
+}
+
+#[test]
 fn a_command_that_cannot_be_executed_is_a_usage_error() {
     let directory = directory();
     for command in ["run", "serve"] {

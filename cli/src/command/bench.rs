@@ -124,6 +124,12 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     let duration = parse("--duration", &args.duration)?;
     let handlers = args.handler.iter().map(|text| parse("--handler", text));
     let handlers = handlers.collect::<Result<Vec<_>, _>>()?;
+    if handlers.iter().any(|handler| duration <= *handler) {
+        return Err(Failure::Usage(format!(
+            "--duration {} is too short to count jobs; it must be longer than --handler",
+            args.duration
+        )));
+    }
     let counts = [args.queue_size, args.repeat];
     if counts.contains(&0) || args.workers.contains(&0) || args.batch.contains(&0) {
         return Err(Failure::Usage(

@@ -137,6 +137,8 @@ impl<'a, L: Library> Run<'a, L> {
         self.start().await?;
         let started = Instant::now();
         while started.elapsed() < limit && self.handler.call_count() < self.inserted {
+            // Waking up every millisecond would take processor time from the measured worker.
+            tokio::time::sleep((limit / 10).min(Duration::from_millis(50))).await;
             self.pause().await?;
         }
         self.finish().await
@@ -171,8 +173,12 @@ impl<'a, L: Library> Run<'a, L> {
             if started.elapsed() >= duration {
                 if has_run_empty {
                     eprintln!(
-                        "warning: the workers emptied the queue, so the producer has limited one \
-                         measurement; pass a --queue-size larger than {rows}"
+                        "warning: the workers emptied the queue, so the producer has limited a \
+                         measurement of `{}` with --workers {} and --batch {}; pass a --queue-size \
+                         larger than {rows}",
+                        self.load.strategy.name(),
+                        self.load.workers,
+                        self.load.batch
                     );
                 }
                 let jobs = self.handler.call_count() - before;
