@@ -135,7 +135,7 @@ impl Execution<'_> {
 }
 
 /// Makes the punctual run of workers that have just started. The run ends early once fewer than
-/// `reserve` steps of the budget are left, since an interrupted run could not say what it has covered.
+/// `reserve` steps of the budget are left, since an interrupted run could not state its scope.
 pub(super) fn follow(
     run: &mut Execution<'_>,
     checks: &mut Checks<'_>,

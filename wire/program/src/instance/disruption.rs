@@ -1,4 +1,4 @@
-//! What a program sees of an outage of its database and of its own shutdown, on every backend.
+//! Shows a program an outage of its database or its own shutdown, on every backend.
 
 use rowlock_model::client_action::Disruption;
 use rowlock_model::{DbError, Dialect, ErrorClass};
@@ -6,7 +6,7 @@ use rowlock_supervisor::REFUSALS_PER_TIMER;
 
 use super::Instance;
 
-/// What a backend must do with a new connection of a program.
+/// The way in which a backend must answer a new connection of a program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Admission {
     /// The backend serves the connection.
@@ -69,7 +69,7 @@ pub fn closing_error(disruption: Disruption, dialect: Dialect, is_busy: bool) ->
 }
 
 impl Instance {
-    /// Sends the idle program `SIGTERM`, or changes what happens to its new connections. The caller
+    /// Sends the idle program `SIGTERM`, or changes the answer to its new connections. The caller
     /// must close the existing connections if the disruption ends them. This has no effect on a
     /// program without a supervisor.
     pub fn disrupt(&mut self, disruption: Disruption) {
@@ -88,7 +88,7 @@ impl Instance {
         supervisor.set_server_down(self.availability.stage == Stage::Down);
     }
 
-    /// Decides what the caller must do with a connection that the program has just opened.
+    /// Decides how the caller must answer a connection that the program has just opened.
     pub fn admit(&mut self) -> Admission {
         let availability = &mut self.availability;
         match availability.stage {

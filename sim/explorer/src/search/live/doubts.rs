@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
-/// What is known about a worker that is in doubt.
+/// The lost connections and failed attempts of a worker that is in doubt.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Doubt {
     /// The number of jobs that had been added when the worker last lost a connection.
