@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use rowlock_embedded::internals::confirm::clock_advance;
-use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::{LiveScope, rough_duration_text};
 use rowlock_program::shell_word;
+use rowlock_real::search::has_disruption;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::Confirmation;
@@ -27,13 +27,9 @@ const SELECTORS: [&str; 3] = ["--seed", "--only-series", "--budget"];
 fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     let mut at_end = case.properties.iter().filter(|p| p.when == When::AtEnd);
     // After an outage or a shutdown, the server can still confirm how the worker has reacted.
-    let mut actions = violation
-        .schedule
-        .events
-        .iter()
-        .filter_map(|event| event.action());
-    let has_disruption = actions.any(|action| matches!(action, ClientAction::Disrupt(_)));
-    if !has_disruption && at_end.any(|property| violation.property.is_stated_as(&property.name)) {
+    if !has_disruption(&violation.schedule.events)
+        && at_end.any(|property| violation.property.is_stated_as(&property.name))
+    {
         return Some("showing that a job is never done would take a day of real time".to_owned());
     }
     let length = clock_advance(violation);

@@ -31,6 +31,7 @@ use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
+pub use self::confirm::episodes::has_disruption;
 use self::confirm::transcript;
 pub use self::confirm::transcript::{RecordingOptions, Transcript};
 pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};

@@ -28,7 +28,8 @@ pub(super) fn disruption(event: &Event) -> Option<Disruption> {
     }
 }
 
-fn has_disruption(events: &[Event]) -> bool {
+/// Returns whether a schedule has an outage or a shutdown.
+pub fn has_disruption(events: &[Event]) -> bool {
     events.iter().any(|event| disruption(event).is_some())
 }
 
@@ -54,6 +55,11 @@ impl Follower<'_, '_> {
         let has_ended = member.phase == Phase::Ended;
         match event.action() {
             Some(ClientAction::Disrupt(disruption)) => {
+                // With other random delays than on the simulator, an attempt to connect can be due
+                // after the last timer of the schedule. It must still fall into the outage.
+                if self.run.is_in_outage(process) {
+                    self.expire_due_timers(process)?;
+                }
                 self.run.disrupt(process, *disruption)?;
                 if self.run.is_in_outage(process) {
                     self.forget_sessions(process);
@@ -176,7 +182,7 @@ impl Follower<'_, '_> {
     }
 
     /// Runs the counterexample of a stalled worker. Returns `None` if the worker stays alive without
-    /// finishing the job, and finishes it after a restart. Otherwise returns what has happened instead.
+    /// finishing the job, and finishes it after a restart. Otherwise describes the different outcome.
     pub(super) fn refute_stall(&mut self, checks: &mut Checks<'_>) -> Result<Option<String>, Halt> {
         self.follow_loosely()?;
         if self.finish_jobs(checks)? {

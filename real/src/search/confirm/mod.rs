@@ -7,7 +7,7 @@
 //! isolation anomalies.
 
 mod differences;
-mod episodes;
+pub(super) mod episodes;
 mod producer;
 mod serializable;
 pub(super) mod transcript;
