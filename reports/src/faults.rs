@@ -101,7 +101,7 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
     let cells = cells(table);
     // A violated row has no third cell, so a long name of a property does not widen its column.
     let column = |at: usize| {
-        let followed = cells.iter().filter(|row| !row[at + 1].is_empty());
+        let followed = cells.iter().filter(|row| at == 0 || !row[2].is_empty());
         followed.map(|row| width(&row[at])).max().unwrap_or(0)
     };
     let line = |[fault, result, checked]: &[String; 3]| {
@@ -237,6 +237,14 @@ mod tests {
         table.row(Some(FaultKind::Crash)).violated = Some(Property::from_name(NO_JOB_IS_LOST));
         table.row(Some(FaultKind::Drop));
         table
+    }
+
+    #[test]
+    fn the_name_of_an_unchecked_fault_widens_the_first_column() {
+        let mut table = queue();
+        table.row(Some(FaultKind::Shutdown));
+        let lines = lines(&table);
+        assert_eq!(lines[5].find("not checked"), lines[0].find("checked"));
     }
 
     #[test]
