@@ -104,13 +104,17 @@ pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict,
     })
 }
 
-/// Returns a note that names the faults of `bounds` that were checked and have passed, if only rows
+/// Returns a note that names the faults of `bounds` that can be checked and have not failed, if only rows
 /// with a fault have failed. Some queues lose a job after a crash by design.
 pub(crate) fn advice_on_violations(table: &FaultTable, bounds: &Bounds) -> Option<Note> {
     let failed = kinds(table, |row| row.violated.is_some());
     (table.rows.first()?.violated.is_none() && !failed.is_empty()).then(|| {
         let lead = format!("if this is acceptable after {}, ", any_of(&failed));
-        let omitted = kinds(table, |row| row.violated.is_some() || !row.is_checked());
+        // Episodes can inject every kind, so only the budget has left one of their rows unchecked.
+        let has_episodes = table.rows.iter().any(|row| row.episodes > 0);
+        let omitted = kinds(table, |row| {
+            row.violated.is_some() || !(row.is_checked() || has_episodes)
+        });
         advice_to_omit(lead, &omitted, bounds)
     })
 }
@@ -175,9 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_was_not_checked_is_not_advised() {
+    fn an_unchecked_fault_is_advised_only_if_episodes_can_inject_it() {
         let mut table = table(&[Delay]);
         table.row(Some(Crash)).violated = Some(Property::Failed);
+        let note = advice_on_violations(&table, &all_faults()).unwrap();
+        assert!(note.to_string().contains("\"delay,drop=2,kill\""), "{note}");
+
+        for kind in [None, Some(Delay)] {
+            table.row(kind).episodes = 0;
+            table.row(kind).orders = Orders::All;
+        }
         let note = advice_on_violations(&table, &all_faults()).unwrap();
         assert!(note.to_string().contains("\"delay\""), "{note}");
     }
