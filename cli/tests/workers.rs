@@ -241,7 +241,7 @@ fn a_pass_says_which_deadlines_were_not_reached() {
     let checked = check(&["--budget=3000", "--count=1"], &worker);
     assert_reports(&checked, 0, &["deadlines more than 24 h after"]);
     let hurried = check(&["--budget=3000", "--count=1", "--max-delay=1s"], &worker);
-    assert_reports(&hurried, 0, &["lets time pass faster", "--max-delay"]);
+    assert_reports(&hurried, 0, &["lets more time pass", "--max-delay"]);
 }
 
 #[test]

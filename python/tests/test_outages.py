@@ -16,14 +16,15 @@ pytestmark = pytest.mark.skipif(
 )
 
 WORKER = Path(__file__).with_name("outage_worker.py")
+ROWS = "CREATE TABLE job (id int, due timestamptz)"
 
 
-def sweep(directory, fault, trait, *options):
+def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS):
     """Injects a fault at each point, and returns the exit status and the report on one line."""
-    command = [find_binary(), "run", "--rows=CREATE TABLE job (id int, due timestamptz)"]
+    command = [find_binary(), "run", f"--rows={rows}"]
     command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
     command += [f"--faults=delay,{fault}", "--only-series=3", *options]
-    command += ["--", sys.executable, WORKER, trait]
+    command += ["--", sys.executable, worker, trait]
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     return result.returncode, " ".join((result.stdout + result.stderr).split())
 
@@ -42,6 +43,17 @@ def long(*values):
 def test_a_violation(tmp_path, fault, trait, expected):
     status, report = sweep(tmp_path, fault, trait)
     assert status == 1, report
+    assert expected in report
+
+
+@pytest.mark.parametrize(
+    ("trait", "expected"), [("sleeps", "drop NEVER"), long("busy", "a job may be stuck")]
+)
+def test_a_late_heartbeat_does_not_rescue_the_job_of_a_live_worker(tmp_path, trait, expected):
+    rows = "CREATE TABLE job (id int, owner uuid);"
+    rows += "CREATE TABLE node (id uuid PRIMARY KEY, seen timestamptz)"
+    worker = WORKER.with_name("heartbeat_worker.py")
+    _, report = sweep(tmp_path, "drop", trait, worker=worker, rows=rows)
     assert expected in report
 
 
@@ -65,6 +77,8 @@ def test_a_pass(tmp_path, fault, trait, note):
     assert "it is unknown whether" not in report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
+    if fault == "shutdown":
+        assert ("shutdown twice" in report) == (trait == "no-handler"), report
 
 
 @pytest.mark.long

@@ -27,9 +27,14 @@ fn purpose(kinds: &[FaultKind], number: u32) -> (Option<FaultKind>, bool) {
 }
 
 /// Returns the part of `steps` that the sweep of the first of `kinds` gets. An outage counts three
-/// times, because the workers retry throughout it, and many exit and must be started twice.
+/// times, because the workers retry throughout it, and many exit. A delay and a shutdown count
+/// twice, because they have several episodes per point, each with a long pause or a new start of a worker.
 fn first_share(kinds: &[FaultKind], steps: u64) -> u64 {
-    let weight = |kind: &FaultKind| if *kind == FaultKind::Outage { 3 } else { 1 };
+    let weight = |kind: &FaultKind| match kind {
+        FaultKind::Outage => 3,
+        FaultKind::Delay | FaultKind::Shutdown => 2,
+        FaultKind::Crash | FaultKind::Drop | FaultKind::Kill => 1,
+    };
     steps / kinds.iter().map(weight).sum::<u64>() * weight(&kinds[0])
 }
 
@@ -106,15 +111,19 @@ impl<'a> Episodes<'a> {
     }
 
     /// Runs the series with this number, and lets it begin episodes for `steps` steps.
-    pub(super) fn run(
-        &mut self,
-        number: u32,
-        steps: u64,
-        meter: &Meter,
-        on_progress: &mut OnProgress<'_>,
-    ) {
+    fn run(&mut self, number: u32, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let series = self.run_series(number, steps, meter, on_progress);
         self.finished.extend(series);
+    }
+
+    /// Like [`run`](Self::run), for a series that is repeated without the rest of its check.
+    pub(super) fn run_alone(&mut self, number: u32, steps: u64, on_progress: &mut OnProgress<'_>) {
+        let meter = Meter::start(Budget::Unlimited);
+        if number > 1 && self.case.live.enqueue.is_some() {
+            // The first series finds the statements at which the later ones aim their faults.
+            self.run_series(1, 0, &meter, on_progress);
+        }
+        self.run(number, steps, &meter, on_progress);
     }
 
     /// Does the work of [`run`](Self::run), but returns the series instead of keeping it.
@@ -141,9 +150,8 @@ impl<'a> Episodes<'a> {
             // Only the first violation is shown.
             shrinking_steps: if self.are_decisive() {
                 0
-            } else if fault.is_some_and(FaultKind::needs_episodes) && fault.as_ref() == kinds.last()
-            {
-                // Each attempt waits for a lost job, and no later row needs the steps.
+            } else if is_sweep && fault.as_ref() == kinds.last() {
+                // No later row needs the steps.
                 Budget::DEFAULT_STEPS
             } else {
                 Budget::DEFAULT_STEPS / 4
@@ -237,9 +245,10 @@ impl<'a> Episodes<'a> {
     /// Returns the result of all series. `has_evidence` says whether a search has already shown that
     /// the check reaches its subject.
     pub(super) fn result(self, budget: Budget, has_evidence: bool) -> Attempt {
-        if let Err(failed) = self.runner {
-            return *failed;
-        }
+        let deadlines = match self.runner {
+            Ok(ref runner) => runner.survey.deadline_note(),
+            Err(failed) => return *failed,
+        };
         let is_cut_short = self.options.series.is_none()
             && self.may_continue()
             && self.finished.len() <= self.case.bounds.faults().len();
@@ -252,6 +261,12 @@ impl<'a> Episodes<'a> {
             .and_then(|steps| sufficient_budget(steps, needs, is_cut_short));
         let attempts = self.finished.into_iter().map(|series| series.attempt);
         let mut attempt = live::combine(self.case, &self.options, attempts, has_evidence);
+        if let Some(found) = attempt
+            .found_mut()
+            .filter(|found| found.verdict.is_clean_sample())
+        {
+            found.notes.extend(deadlines);
+        }
         if let Some((found, steps)) = attempt.found_mut().zip(sufficient)
             && found.verdict.is_clean_sample()
         {
@@ -298,6 +313,12 @@ mod tests {
         let later = [Delay, Crash, Delay].map(|kind| (Some(kind), false));
         assert_eq!([4, 5, 6].map(|n| purpose(&[Delay, Crash], n)), later);
         assert_eq!(purpose(&[], 2), (None, false));
+    }
+
+    #[test]
+    fn the_kinds_with_expensive_episodes_get_larger_shares() {
+        assert_eq!(first_share(&FaultKind::ALL, 10_000), 2_000);
+        assert_eq!(first_share(&[Crash, FaultKind::Shutdown], 9_000), 3_000);
     }
 
     #[test]

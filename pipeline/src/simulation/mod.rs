@@ -110,13 +110,19 @@ pub struct ExploreOptions {
 impl ExploreOptions {
     /// Returns the budget of a case with programs.
     pub fn budget(&self, case: &Case) -> Budget {
-        // Outages and shutdowns restart many workers, which would leave the other kinds too few steps.
-        let has_all_faults =
-            case.bounds.faults() == FaultKind::ALL && !case.has_programs_on_sqlite();
-        let default = Budget::DEFAULT_STEPS + u64::from(has_all_faults) * Budget::DEFAULT_STEPS / 2;
+        let default = Budget::DEFAULT_STEPS + self.sweep_reserve(case);
         self.budget
             .or(case.live.budget)
             .unwrap_or(Budget::Steps(default))
+    }
+
+    /// Returns the number of steps that the default budget has in addition for the sweep. Outages and
+    /// shutdowns restart many workers, which would leave the other kinds of faults too few steps.
+    fn sweep_reserve(&self, case: &Case) -> u64 {
+        let is_needed = self.budget.or(case.live.budget).is_none()
+            && case.bounds.faults() == FaultKind::ALL
+            && !case.has_programs_on_sqlite();
+        u64::from(is_needed) * Budget::DEFAULT_STEPS / 2
     }
 
     /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else

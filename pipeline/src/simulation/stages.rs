@@ -221,11 +221,7 @@ impl<'a> Check<'a> {
                     .sweep(&self.meter, on_progress);
             }
             Next::Sample => {
-                let steps = match self.options.budget.or(self.case.live.budget) {
-                    Some(_) => self.meter.left().min(self.optional_steps()),
-                    // The larger default for all kinds of faults is meant for their sweep.
-                    None => Budget::DEFAULT_STEPS.saturating_sub(self.meter.used()),
-                };
+                let steps = self.unreserved_steps().min(self.optional_steps());
                 if let Some(episodes) = &mut self.episodes {
                     episodes.sample(steps, &self.meter, on_progress);
                 }
@@ -236,6 +232,12 @@ impl<'a> Check<'a> {
             self.loaded = None;
             *search = self.search_anew(on_progress);
         }
+    }
+
+    /// Returns the steps that are left, apart from those that the default budget adds for the sweep.
+    fn unreserved_steps(&self) -> u64 {
+        let reserve = self.options.sweep_reserve(self.original);
+        self.meter.left().saturating_sub(reserve)
     }
 
     /// Returns the budget from which random episodes and further delays take their shares. They could
@@ -278,7 +280,7 @@ impl<'a> Check<'a> {
             // Other seeds and the sweep need some steps even if the search never finishes.
             (false, true) => left - (left / 4).min(Budget::DEFAULT_STEPS),
             // The sweep decides whether a job is lost, so it needs most of the steps.
-            (false, false) if self.case.live.has_first_job => left / 4,
+            (false, false) if self.case.live.has_first_job => self.unreserved_steps() / 4,
             (false, false) => return (left / 4, left / 2),
         };
         (all, all)
@@ -458,7 +460,7 @@ impl<'a> Check<'a> {
     fn only_series(self, number: u32, on_progress: &mut OnProgress<'_>) -> Attempt {
         let steps = self.meter.left();
         let mut episodes = self.new_episodes();
-        episodes.run(number, steps, &Meter::start(Budget::Unlimited), on_progress);
+        episodes.run_alone(number, steps, on_progress);
         episodes.result(Budget::Unlimited, false)
     }
 

@@ -86,7 +86,8 @@ pub(super) struct Step {
     pub(super) has_unread_job: bool,
     /// How many attempts to connect have failed in this step because of an outage.
     pub(super) refusals: u64,
-    /// Whether the input is `SIGTERM`, and has ended the program at once.
+    /// Whether the input is `SIGTERM`, and has ended the program at once. That is not so if a handler
+    /// has reported or sent something, and has then raised the signal again.
     pub(super) is_unhandled_signal: bool,
 }
 
@@ -304,7 +305,10 @@ impl Histories {
         let step = Step {
             refusals: run.refusals() - earlier_refusals,
             is_unhandled_signal: input == Input::Disruption(Disruption::Terminate)
-                && run.is_ended_by_sigterm(),
+                && run.is_ended_by_sigterm()
+                && behavior.events.is_empty()
+                && behavior.requests.is_empty()
+                && behavior.calls.is_empty(),
             input,
             time,
             exchange,

@@ -2,7 +2,8 @@
 //!
 //! Rowlock does not know the schema of a queue, so it follows the rows that the producer has inserted.
 //! A job is *still claimed* if it is unfinished, the worker was the last to write its row, and the
-//! worker has not written that row again after `SIGTERM`, as it would to hand the job back.
+//! worker has not handed the job back. A further write hands a job back if it follows `SIGTERM`, or if it
+//! restores a column that the claim has changed, as `state = 'queued'` does before a retry.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ pub(super) enum Writer {
     Worker(usize),
     /// The worker with this index, after it has got `SIGTERM`.
     Stopping(usize),
+    /// A worker whose session holds a lock outside any transaction, such as an advisory lock. The lock
+    /// counts as the claim, and ends with the session.
+    Locking,
 }
 
 #[derive(Debug)]
@@ -27,8 +31,18 @@ struct JobRow {
     image: Row,
     /// The worker that holds the job, as far as the writes show.
     holder: Option<usize>,
+    /// The row as it was before the first write of that worker.
+    unclaimed: Row,
     /// The time at which that worker has exited, in microseconds.
     left_at: Option<i64>,
+}
+
+impl JobRow {
+    /// Returns whether a column that the holder has changed has its earlier value again in `new`.
+    fn is_restored_in(&self, new: &Row) -> bool {
+        let mut columns = self.unclaimed.iter().zip(self.image.iter()).zip(new.iter());
+        columns.any(|((unclaimed, claimed), new)| unclaimed != claimed && unclaimed == new)
+    }
 }
 
 /// A job that a worker has left claimed, and that was taken again later.
@@ -51,7 +65,7 @@ pub(super) struct Claims {
 type Write = (u32, Option<Row>, Option<Row>);
 
 impl Claims {
-    /// Records what a connection of `writer` has done at the time `now`.
+    /// Records a write, a commit or a rollback on a connection of `writer`, at the time `now`.
     pub(super) fn record(
         &mut self,
         connection: usize,
@@ -81,6 +95,7 @@ impl Claims {
                 self.rows.push(JobRow {
                     job,
                     table,
+                    unclaimed: image.clone(),
                     image,
                     holder: None,
                     left_at: None,
@@ -99,16 +114,22 @@ impl Claims {
             });
         }
         row.holder = match writer {
-            Writer::Producer(_) => None,
+            Writer::Producer(_) | Writer::Locking => None,
             // The job was finished or handed back, so its later writes do not matter.
             Writer::Stopping(worker) if row.holder == Some(worker) => return,
-            Writer::Worker(worker) | Writer::Stopping(worker) => Some(worker),
+            Writer::Worker(worker) if row.holder == Some(worker) => {
+                Some(worker).filter(|_| !new.as_ref().is_some_and(|new| row.is_restored_in(new)))
+            }
+            Writer::Worker(worker) | Writer::Stopping(worker) => {
+                row.unclaimed = row.image.clone();
+                Some(worker)
+            }
         };
         self.rows.extend(new.map(|image| JobRow { image, ..row }));
     }
 
-    /// Records an event that a property has counted, such as `job 7 handled`. The jobs whose numbers
-    /// occur in it count as finished.
+    /// Records an event that `--handled` has counted, such as `job 7 handled`, or that any property has
+    /// counted if that option is absent. The jobs whose numbers occur in it count as finished.
     pub(super) fn note_event(&mut self, line: &str) {
         let numbers = line.split(|c: char| !c.is_ascii_digit());
         for job in numbers.filter_map(|number| number.parse::<u32>().ok()) {
@@ -135,13 +156,14 @@ impl Claims {
 
 #[cfg(test)]
 mod tests {
-    use Writer::{Producer, Stopping, Worker};
+    use Writer::{Locking, Producer, Stopping, Worker};
     use rowlock_model::Value;
 
     use super::*;
 
     /// Lets `writers` change the row of job 4 in turn. Worker 0 then reports `event` and exits, and
-    /// worker 1 takes the job 9 microseconds later.
+    /// worker 1 takes the job 9 microseconds later. The row has a version and a state, and the third
+    /// change restores the initial state.
     fn left_after(writers: &[Writer], event: &str) -> Option<LeftJob> {
         let mut claims = Claims::default();
         let mut old = None;
@@ -150,7 +172,7 @@ mod tests {
                 claims.note_event(event);
                 claims.note_exit(0, 1);
             }
-            let new = Some(Row::from([Value::Int(version)]));
+            let new = Some(Row::from([Value::Int(version), Value::Int(version % 3)]));
             let old = std::mem::replace(&mut old, new.clone());
             claims.record(0, writer, &TraceEvent::Write { table: 1, old, new }, 10);
             claims.record(0, writer, &TraceEvent::Committed(None), 10);
@@ -167,6 +189,9 @@ mod tests {
         });
         assert_eq!(left_after(&[Worker(0)], "job 14 handled"), left);
         assert_eq!(left_after(&[Stopping(0)], ""), left);
+        assert_eq!(left_after(&[Worker(0); 2], ""), left);
+        assert_eq!(left_after(&[Worker(0); 3], ""), None);
+        assert_eq!(left_after(&[Locking], ""), None);
         assert_eq!(left_after(&[], ""), None);
         assert_eq!(left_after(&[Worker(0)], "job 4 handled"), None);
         assert_eq!(left_after(&[Worker(0), Stopping(0), Stopping(0)], ""), None);

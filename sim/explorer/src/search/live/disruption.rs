@@ -1,12 +1,13 @@
 //! Carries out an outage or a shutdown. Unlike a crash, each has several stages, which reach a worker
 //! as [`Disruption`]s.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use rowlock_model::Dialect;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::fault::RowNote;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId};
+use rowlock_model::{Dialect, work};
 
 use super::claims::Writer;
 use super::episode::{Episode, emitted};
@@ -25,12 +26,17 @@ const GRACE_PERIOD: i64 = 30 * SECOND;
 /// fire on time. If timers may not be late, an hour of retries would use up the budget.
 const OUTAGE_STEPS_MAX: usize = 400;
 
+/// The factor by which the work in an outage may exceed its limit on the steps of the path. A worker that
+/// retries without sleeping makes many attempts to connect in one such step.
+const OUTAGE_WORK_FACTOR: usize = 3;
+
 /// An outage in progress. Times are in microseconds, and steps are lengths of the path.
 #[derive(Debug)]
 pub(super) struct Outage {
     workers: Vec<usize>,
-    /// The workers that have started during the outage. They do not start again before its end.
-    restarted: BTreeSet<usize>,
+    /// The workers that have started during the outage, each with the time of that start. They do not
+    /// start again before its end.
+    restarted: BTreeMap<usize, i64>,
     since: i64,
     /// The stages that remain, the next one last.
     stages: Vec<Stage>,
@@ -38,12 +44,14 @@ pub(super) struct Outage {
     punctual_until: usize,
 }
 
-/// A later stage of an outage, which begins at `time` or at `step`, whichever comes first.
+/// A later stage of an outage, which begins at `time`, at `step` or at `spent`, whichever comes first.
 #[derive(Clone, Copy, Debug)]
 struct Stage {
     disruption: Disruption,
     time: i64,
     step: usize,
+    /// A value of [`work::spent`].
+    spent: u64,
 }
 
 /// A shutdown whose worker has not ended yet.
@@ -79,8 +87,8 @@ impl Episode<'_> {
         Ok(())
     }
 
-    /// Takes the steps for what a worker's program has done already, which no input can precede: its
-    /// reports and its new connections. Returns whether the program is still running afterward.
+    /// Takes the steps for a worker's reports and new connections. Its program has made those already,
+    /// so no input can precede them. Returns whether the program is still running afterward.
     pub(super) fn take_done_steps(&mut self, worker: usize) -> Result<bool, PathAbort> {
         self.take_steps(worker, |action| {
             matches!(
@@ -144,7 +152,13 @@ impl Episode<'_> {
             deadline: self.now() + GRACE_PERIOD,
             is_unhandled: false,
         });
-        self.disrupt(worker, Disruption::Terminate)
+        self.disrupt(worker, Disruption::Terminate)?;
+        // Rowlock sends the signal only while the program waits. A real one could have ended it just
+        // before it sent its outstanding requests, such as the one that acknowledges a job.
+        if self.shutdown.is_some_and(|shutdown| shutdown.is_unhandled) {
+            self.apply(Choice::Crash(ProcessId(worker as u8)))?;
+        }
+        Ok(())
     }
 
     fn begin_outage(
@@ -163,21 +177,23 @@ impl Episode<'_> {
         let start = self.global.state.path.len();
         let punctual_steps = usize::from(moment == Moment::Idle) * PUNCTUAL_STEPS;
         let steps = punctual_steps + OUTAGE_STEPS_MAX;
-        let mut stages = vec![Stage {
-            disruption: Disruption::ServerIsReady,
-            time: since + length,
+        let stage = |disruption, micros: i64, steps: usize| Stage {
+            disruption,
+            time: since + micros,
             step: start + steps,
-        }];
+            spent: work::spent() + (steps * OUTAGE_WORK_FACTOR) as u64,
+        };
+        let mut stages = vec![stage(Disruption::ServerIsReady, length, steps)];
         if self.global.db.dialect() == Dialect::Postgres {
-            stages.push(Stage {
-                disruption: Disruption::ServerStarts,
-                time: since + length / 2,
-                step: start + punctual_steps.max(steps / 2),
-            });
+            stages.push(stage(
+                Disruption::ServerStarts,
+                length / 2,
+                punctual_steps.max(steps / 2),
+            ));
         }
         self.outage = Some(Outage {
             workers: workers.clone(),
-            restarted: BTreeSet::new(),
+            restarted: BTreeMap::new(),
             since,
             stages,
             punctual_until: start + punctual_steps,
@@ -254,10 +270,9 @@ impl Episode<'_> {
         let Some(outage) = &mut self.outage else {
             return Ok(false);
         };
-        let Some(stage) = outage
-            .stages
-            .pop_if(|stage| stage.time <= now || stage.step <= steps)
-        else {
+        let Some(stage) = outage.stages.pop_if(|stage| {
+            stage.time <= now || stage.step <= steps || stage.spent <= work::spent()
+        }) else {
             return Ok(false);
         };
         let workers = outage.workers.clone();
@@ -275,13 +290,15 @@ impl Episode<'_> {
     /// Returns the step that starts a worker, unless the worker must wait for the end of an outage.
     pub(super) fn start_step(&self, worker: usize) -> Option<Choice> {
         let start = self.global.worker_start(worker)?;
+        let program = self.global.config.actors[worker].trie;
         match self
             .outage
             .as_ref()
             .filter(|outage| outage.workers.contains(&worker))
         {
             None => Some(start),
-            Some(outage) if outage.restarted.contains(&worker) => None,
+            Some(outage) if outage.restarted.contains_key(&worker) => None,
+            Some(_) if self.deployment.need_database.contains(&program) => None,
             Some(_) => Some(Choice::Step(
                 ProcessId(worker as u8),
                 RequestId(OUTAGE_START_REQUEST),
@@ -291,13 +308,22 @@ impl Episode<'_> {
 
     /// Updates the outage or the shutdown in progress after the step `choice` of a worker.
     pub(super) fn track_disruption(&mut self, worker: usize, choice: Choice) {
+        let now = self.now();
         if let (Some(outage), Choice::Step(_, RequestId(OUTAGE_START_REQUEST))) =
             (&mut self.outage, choice)
         {
-            outage.restarted.insert(worker);
+            outage.restarted.insert(worker, now);
             self.deployment
                 .doubts
                 .note_loss(worker, &[], self.deployment.jobs);
+        }
+        let start = self
+            .outage
+            .as_ref()
+            .and_then(|outage| outage.restarted.get(&worker));
+        if self.global.effects.finished && start == Some(&now) {
+            let program = self.global.config.actors[worker].trie;
+            self.deployment.need_database.insert(program);
         }
         let Some(shutdown) = self
             .shutdown
@@ -307,11 +333,11 @@ impl Episode<'_> {
             return;
         };
         shutdown.is_unhandled |= emitted(self.global, worker, UNHANDLED_SIGNAL_EVENT).is_some();
-        if !self.global.effects.finished {
+        if !self.global.effects.finished && !matches!(choice, Choice::Crash(_)) {
             return;
         }
         if !shutdown.is_unhandled {
-            self.claims.note_exit(worker, self.now());
+            self.claims.note_exit(worker, now);
         } else if self.plan.fault.is_some_and(Fault::strikes_work) {
             // An idle worker that cleans up and then raises the signal again would look the same.
             self.add_note(
@@ -327,6 +353,9 @@ impl Episode<'_> {
     /// Passes the writes of the last step to the [`Claims`](super::claims::Claims) of the episode.
     pub(super) fn track_claims(&mut self) {
         let global = &*self.global;
+        let has_session_lock = |session| {
+            global.db.held_resources(session).len() > global.db.has_transaction(session).into()
+        };
         for (session, event) in &global.traces {
             let mut connections = 0..global.state.connections.len();
             let Some(connection) = connections.find(|at| global.server_id(*at) == *session) else {
@@ -335,6 +364,9 @@ impl Episode<'_> {
             let writer = match usize::from(global.state.connections[connection].process) {
                 process if self.deployment.producer == Some(process) => {
                     Writer::Producer(self.deployment.jobs)
+                }
+                _ if matches!(event, TraceEvent::Committed(_)) && has_session_lock(*session) => {
+                    Writer::Locking
                 }
                 worker
                     if self

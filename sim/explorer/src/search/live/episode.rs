@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::fault::{FaultKind, FaultTable, Repetition};
+use rowlock_model::fault::{FaultKind, FaultTable, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
@@ -17,7 +17,7 @@ use super::claims::Claims;
 use super::disruption::{Outage, Shutdown};
 use super::doubts::Doubts;
 use super::evidence::{Evidence, REPETITIONS_MAX};
-use super::places::{self, Place};
+use super::places::{self, Place, PlaceKind};
 use super::plan::{
     Arrival, Fault, Injection, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
@@ -115,6 +115,9 @@ pub(super) struct Deployment {
     pub(super) starts: BTreeMap<usize, i64>,
     /// The workers that have exited because they found no more work, and have not started again.
     exited: BTreeSet<usize>,
+    /// The programs that have exited without any wait when they were started during an outage, by their
+    /// indexes among the process specifications. Another such start would only repeat that.
+    pub(super) need_database: BTreeSet<usize>,
     /// The number of jobs that have been added.
     pub(super) jobs: u32,
     /// The highest number of a job that a worker may have been handling while a timer was late.
@@ -148,6 +151,9 @@ pub(super) struct Deployment {
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
     pub(super) doubts: Doubts,
+    /// Whether a write may have recovered a job only because the heartbeat of its worker was late. See
+    /// [`Episode::must_yield`].
+    pub(super) has_doubtful_recovery: bool,
     pub(super) stall: Option<Stall>,
 }
 
@@ -213,7 +219,8 @@ pub(super) struct Episode<'a> {
     /// Whether a program that [runs once](Plan::runs_once) has failed because of a delay. A delay
     /// can make any program time out, so the rest of such a run is not checked.
     has_timed_out: bool,
-    /// The worker that runs alone until it has to wait. See [`Wakener::SamePlace`].
+    /// The worker that runs alone until it has to wait. See [`Wakener::SamePlace`] and
+    /// [`Plan::interrupts_writes`].
     favored: Option<usize>,
     /// The number of jobs that earlier episodes have added.
     earlier_jobs: u32,
@@ -327,6 +334,8 @@ impl<'a> Episode<'a> {
         let mut busy_steps = 0;
         // The processes that have taken a step since the last wait.
         let mut have_acted = BTreeSet::new();
+        // The steps that wait until no other is enabled.
+        let mut yielding = Vec::new();
         self.check_end()?;
         while self.global.state.path.len() - first < steps_max {
             if self.global.has_lost_worker() {
@@ -360,6 +369,9 @@ impl<'a> Episode<'a> {
                     have_acted.contains(&worker) && self.is_catching_up(worker)
                 })
             });
+            if enabled.iter().any(|choice| !yielding.contains(choice)) {
+                enabled.retain(|choice| !yielding.contains(choice));
+            }
             let favored = self.favored;
             let is_favored = |choice: &Choice| self.global.process_of(*choice) == favored;
             if favored.is_some() && enabled.iter().any(is_favored) {
@@ -374,6 +386,13 @@ impl<'a> Episode<'a> {
             };
             match self.sampler.pick(&enabled) {
                 Some(choice) if busy_steps < patience => {
+                    // Workers that never sleep would keep a yielding step waiting forever.
+                    let may_yield = !self.deployment.is_busy && !yielding.contains(&choice);
+                    if self.must_yield(choice, may_yield) {
+                        yielding.push(choice);
+                        continue;
+                    }
+                    yielding.retain(|other| *other != choice);
                     busy_steps += 1;
                     have_acted.extend(self.global.process_of(choice));
                     self.take(choice)?;
@@ -381,6 +400,7 @@ impl<'a> Episode<'a> {
                 next => {
                     busy_steps = 0;
                     have_acted.clear();
+                    yielding.clear();
                     self.favored = None;
                     self.deployment.is_busy = next.is_some();
                     if let Some(outcome) = self.wait(has_steps)?
@@ -422,6 +442,11 @@ impl<'a> Episode<'a> {
         self.delay.is_some()
             || self.next_stage().is_some()
             || matches!(self.solo_stage, Some(SoloStage::Paused(_)))
+    }
+
+    /// Returns whether a worker may have periodic statements left to send when time passes.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.deployment.is_busy || self.workers().any(|worker| self.is_catching_up(worker))
     }
 
     fn is_catching_up(&self, process: usize) -> bool {
@@ -538,17 +563,25 @@ impl<'a> Episode<'a> {
 
     /// Applies a step of a worker. If the episode allows preemptions and another process is ready
     /// to run, then with a probability of 3 in 10 the statement is paused at a random point in its
-    /// execution.
+    /// execution. In an episode that [interrupts writes](Plan::interrupts_writes), that probability
+    /// is 1 for a write.
     fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
+        let rival = self
+            .workers()
+            .find(|other| *other != process && self.global.is_active(*other));
+        let rival = rival.filter(|_| {
+            self.plan.interrupts_writes && places::kind(self.global, choice) == PlaceKind::Write
+        });
         let may_preempt = self.plan.is_disorderly
             && self.bounds.preemptions > 0
             && self.global.state.processes[process].phase == Phase::Running
             && self.is_another_active(process)
-            && self.sampler.chance(3, 10);
+            && (rival.is_some() || self.sampler.chance(3, 10));
         let mut limit = PREEMPTION_POINT_MAX;
         while let Some(run) = choice.as_run().filter(|_| may_preempt && limit > 0) {
             let point = 1 + self.sampler.below(limit);
             if self.global.has_preemption_point(run, point as u16) {
+                self.favored = self.favored.or(rival);
                 return self.apply(Choice::Preempt(run, point as u16));
             }
             limit = point - 1;
@@ -928,6 +961,11 @@ impl<'a> Episode<'a> {
         for (monitor, (before, after)) in self.global.monitors.iter().zip(states) {
             if before != after {
                 self.tally.counts.counted.insert(monitor.name().to_owned());
+                if let Some((line, _)) = &event
+                    && (monitor.name() == ONLY_A_FAULT_REPEATS || !self.global.has_contract())
+                {
+                    self.claims.note_event(line);
+                }
             }
         }
         let may_finish_job = has_written || event.is_some();
@@ -936,7 +974,6 @@ impl<'a> Episode<'a> {
                 self.deployment.evidence.note_event(process, &line, site);
             } else {
                 self.tally.counts.events += 1;
-                self.claims.note_event(&line);
             }
             self.note_event(process, line);
         }

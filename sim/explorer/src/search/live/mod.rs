@@ -13,6 +13,7 @@
 //!   claimed, `doubts` the workers that may not have recovered, and `solo` tests each of those alone.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
+//! * `survey` passes the places from the first series to the later ones.
 //! * `story` describes what happened in a counterexample.
 
 mod claims;
@@ -26,6 +27,7 @@ mod solo;
 mod statements;
 mod story;
 mod submission;
+mod survey;
 mod sweep;
 mod waiting;
 
@@ -34,7 +36,7 @@ use rowlock_engine::trace::TraceLevel;
 use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::live::{LiveScope, rough_duration_text};
+use rowlock_model::live::LiveScope;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
@@ -47,6 +49,7 @@ use self::plan::{
 };
 use self::solo::{Stall, shorter_outages};
 use self::story::{KeySteps, NOTABLE_LATENESS};
+pub use self::survey::Survey;
 use self::sweep::{Strike, Sweep};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
@@ -58,6 +61,10 @@ use crate::state::global::{GlobalMark, PathAbort, Phase};
 /// The number of episodes that a series draws at random. The workers then start from the setup again,
 /// which keeps counterexamples short.
 const RANDOM_EPISODES: u32 = 20;
+
+/// The number of [steps](work) that the long wait at the end of a series may use even if that is more
+/// than half of the steps of the series.
+const FINAL_STEPS_MIN: u64 = 1_000;
 
 /// How many of the preceding episodes are kept when a counterexample is shrunk. If the failing
 /// episode does not fail on its own, it is run again after the last 1, 2 and then 4 episodes before
@@ -94,7 +101,7 @@ impl Explorer {
     /// a few jobs and at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
     /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. If there
     /// is no such process, the jobs are those of the setup, and each episode starts from the setup
-    /// again.
+    /// again. All series of one check must get the same `survey`.
     ///
     /// Without a violation, the verdict is [`IncompleteReason::NoViolation`], even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
@@ -106,11 +113,12 @@ impl Explorer {
     pub fn live(
         self,
         series: Series,
+        survey: &Survey,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         let mut key_steps = KeySteps::default();
         let mut found = self.run_limited(|run, limits| {
-            let (found, steps) = SeriesRun::new(run, limits).run(series, progress)?;
+            let (found, steps) = SeriesRun::new(run, limits, survey).run(series, progress)?;
             key_steps = steps;
             Ok(found)
         })?;
@@ -202,6 +210,7 @@ impl Halt {
 struct SeriesRun<'a> {
     run: &'a mut ActiveExploration,
     limits: &'a Limits,
+    survey: &'a Survey,
     /// The undo mark of the state before any program has started, and the number of nodes that each
     /// trie of recorded behavior had then.
     initial: (GlobalMark, Vec<usize>),
@@ -221,7 +230,11 @@ struct SeriesRun<'a> {
 }
 
 impl<'a> SeriesRun<'a> {
-    fn new(run: &'a mut ActiveExploration, limits: &'a Limits) -> SeriesRun<'a> {
+    fn new(
+        run: &'a mut ActiveExploration,
+        limits: &'a Limits,
+        survey: &'a Survey,
+    ) -> SeriesRun<'a> {
         let sizes = run.global.tries.iter().map(|trie| trie.len()).collect();
         let deployment = Deployment::new(&run.global);
         SeriesRun {
@@ -236,6 +249,7 @@ impl<'a> SeriesRun<'a> {
             tally: Tally::default(),
             run,
             limits,
+            survey,
         }
     }
 
@@ -349,8 +363,11 @@ impl<'a> SeriesRun<'a> {
             }
         };
         // A later series adds nothing to what the sweep has shown about deadlines.
-        if verdict.is_clean_sample() && series.is_sweep {
-            notes.extend(tally.idle_micros.map(later_deadlines));
+        if verdict.is_clean_sample()
+            && series.is_sweep
+            && let Some(micros) = tally.idle_micros
+        {
+            self.survey.note_idle_time(micros);
         }
         self.run.global.undo_to(self.initial.0);
         let mut live = tally.counts;
@@ -404,9 +421,20 @@ impl<'a> SeriesRun<'a> {
         };
         if has_producer {
             self.play(Plan::orderly(sampler, 1, None), progress)?;
-            // A later fault cannot hit a statement or event that occurs only at startup.
-            self.tally.places.clear();
-            self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
+            if self.survey.places.get().is_none() {
+                // A later fault cannot hit a statement or event that occurs only at startup.
+                self.tally.places.clear();
+                // A worker may send one statement for a single job, and another for a batch.
+                self.play(faultless(sampler, 1, 0), progress)?;
+                self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
+            }
+            let places = self.survey.places.get_or_init(|| self.tally.places.clone());
+            self.tally.places.clone_from(places);
+            let handlers = self
+                .survey
+                .handlers
+                .get_or_init(|| self.tally.handlers.clone());
+            self.tally.handlers.extend(handlers);
         } else {
             self.play(faultless(sampler, 0, FINAL_SETTLING), progress)?;
             let mut processes = self.run.global.state.processes.iter();
@@ -428,6 +456,10 @@ impl<'a> SeriesRun<'a> {
         if has_producer {
             let last = Plan {
                 awaits_repetition: series.is_sweep,
+                // A whole day of a busy worker would leave no steps for the later kinds of faults.
+                settling_steps: series
+                    .fault
+                    .map(|_| FINAL_STEPS_MIN.clamp(series.steps / 2, series.steps)),
                 ..faultless(sampler, 1, FINAL_SETTLING)
             };
             self.play(last, progress)?;
@@ -448,6 +480,7 @@ impl<'a> SeriesRun<'a> {
         for _ in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
             let plan = Plan {
                 is_disorderly: true,
+                interrupts_writes: true,
                 gathering: 2 * SECOND,
                 settling: 0,
                 ..Plan::orderly(sampler, 1, None)
@@ -482,6 +515,14 @@ impl<'a> SeriesRun<'a> {
             // worker exit, and so hide it.
             let is_first_outage = fault.injection.is_idle_outage() && self.begun == earlier;
             result = self.play(plan, progress);
+            if result.is_ok() && self.deployment.has_doubtful_recovery {
+                result = Err(Halt::stopped(format!(
+                    "a job may be stuck after {}: it went on only after Rowlock had delayed \
+                     the workers' periodic writes, such as heartbeats; check that your queue also \
+                     takes a job back from a worker that is alive, and then remove `{kind}` from the faults",
+                    kind.with_article()
+                )));
+            }
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.tally.strike);
             }
@@ -727,6 +768,7 @@ impl<'a> SeriesRun<'a> {
             let faultless = vec![Plan {
                 fault: None,
                 settling: last.settling.max(elapsed),
+                settling_steps: None,
                 ..last.clone()
             }];
             match self.rerun(&faultless) {
@@ -801,27 +843,6 @@ impl<'a> SeriesRun<'a> {
     }
 }
 
-/// Returns a note that warns that distant deadlines, such as the end of a long lease, may not have
-/// been reached. `idle_micros` is how long the workers kept running after the last job.
-fn later_deadlines(idle_micros: i64) -> Note {
-    // The time is rounded down to one of these values, so that the series of a check mostly produce
-    // the same note.
-    const SECONDS: [i64; 6] = [86_400, 21_600, 3_600, 600, 60, 0];
-    let mut periods = SECONDS.into_iter();
-    let reached = periods.find(|seconds| seconds * SECOND <= idle_micros);
-    let reached = reached.unwrap_or_default();
-    let text = format!(
-        "deadlines more than {} after the last job, such as the end of a longer lease, may not have \
-         been reached",
-        rough_duration_text(reached.unsigned_abs() * 1_000)
-    );
-    if reached == SECONDS[0] {
-        Note::coverage(text)
-    } else {
-        Note::coverage(text + "; a greater ").setting(Setting::MaxDelay, " lets time pass faster")
-    }
-}
-
 /// Returns simpler variants of a failing run, the simplest first. A run is given as the plans of
 /// its episodes, and `plans` is the original one. `fault` is the last fault that was injected in
 /// it.
@@ -835,11 +856,13 @@ fn simpler_runs(plans: &[Plan], fault: Option<plan::Fault>, settling: i64) -> Ve
     let alone = Plan {
         fault,
         settling: last.settling.max(settling),
+        settling_steps: None,
         ..last.clone()
     };
     let mut runs = Vec::new();
     let orderly = Plan {
         is_disorderly: false,
+        interrupts_writes: false,
         arrivals: Vec::from_iter(last.arrivals.first().map(|_| Arrival::After(0))),
         fault: fault.map(|fault| plan::Fault { passes: 0, ..fault }),
         ..alone.clone()

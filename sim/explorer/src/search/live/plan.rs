@@ -221,12 +221,17 @@ pub(super) struct Plan {
     /// Whether statements may be paused in the middle of their execution, and replies may be held
     /// back so that a worker gets other replies or notifications first.
     pub(super) is_disorderly: bool,
+    /// Whether a write is paused in mid-execution whenever another worker can run meanwhile. That
+    /// worker can then take the same job if a claim in a single statement lacks its lock.
+    pub(super) interrupts_writes: bool,
     /// For how long a timer may be postponed so that it fires together with the timer of another
     /// worker, in microseconds. Workers that wake at the same time compete for the same job.
     pub(super) gathering: i64,
     /// For how long the workers keep running after the last job, event or fault before the episode
     /// ends, in simulated microseconds.
     pub(super) settling: i64,
+    /// The number of steps of the budget after which a longer wait is cut down to [`SETTLING`].
+    pub(super) settling_steps: Option<u64>,
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(super) runs_once: bool,
@@ -276,6 +281,8 @@ impl Plan {
             is_punctual: false,
             awaits_repetition: false,
             awaits_listeners: false,
+            interrupts_writes: false,
+            settling_steps: None,
             solo: None,
         }
     }
@@ -331,6 +338,8 @@ impl Plan {
             is_punctual: false,
             awaits_repetition: false,
             awaits_listeners: false,
+            interrupts_writes: false,
+            settling_steps: None,
             solo: None,
         }
     }

@@ -150,8 +150,10 @@ impl Sweep {
 
     /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
     /// a worker sends some statements only for a batch, such as `DELETE ... WHERE id IN ($1, $2)`.
+    /// A worker that stops during its handler must also take care of the rest of its batch.
     pub(super) fn jobs_for(&self, fault: Fault) -> usize {
-        if self.unreached.contains(&fault.place) {
+        let stops_in_handler = fault.injection == Injection::Shutdown(Moment::NextWait);
+        if stops_in_handler || self.unreached.contains(&fault.place) {
             BATCH_JOBS
         } else {
             1
@@ -253,6 +255,13 @@ mod tests {
             });
         }
         assert_eq!(sweep.coverage(), (2, 2));
+    }
+
+    #[test]
+    fn a_shutdown_in_the_handler_strikes_a_batch() {
+        let sweep = sweep(FaultKind::Shutdown);
+        let jobs = sweep.remaining.iter().map(|fault| sweep.jobs_for(*fault));
+        assert_eq!(Vec::from_iter(jobs), [2, 1, 1, 1, 1, 1]);
     }
 
     #[test]

@@ -10,12 +10,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::Property;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::Choice;
+use rowlock_model::{Property, work};
 
 use super::episode::{Episode, Outcome};
+use super::places::{self, PlaceKind};
 use super::plan::{Arrival, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, max_delay};
+use super::sweep::Strike;
 use crate::state::global::PathAbort;
 
 const HOUR: i64 = 3_600 * SECOND;
@@ -104,9 +106,14 @@ pub(super) struct Waiting {
     /// The time at which the wait at the end of the episode began. A job, a fault or a new event
     /// restarts that wait.
     settling_since: i64,
-    /// The number of steps that the run had taken when the workers first waited after
+    /// The length of the path and the spent steps of the budget when the workers first waited after
     /// `settling_since`.
-    settling_from: Option<usize>,
+    settling_from: Option<(usize, u64)>,
+    /// Whether the last timers have fired late because the workers had made no progress.
+    is_late: bool,
+    /// The digest and the effect of each statement since the last progress, as far as
+    /// [`Episode::must_yield`] has recorded them.
+    routine: BTreeSet<(u64, PlaceKind)>,
     events: u32,
     /// The highest number of times that any event of this episode has been reported. A value above
     /// 1 suggests that a job is being retried.
@@ -125,6 +132,8 @@ pub(super) struct Waiting {
     writers: BTreeSet<(u64, Option<u64>)>,
     /// Whether a statement has been added to `writers` since the workers last waited.
     has_new_writer: bool,
+    /// Whether one of `writers` has committed changes more than once, as a heartbeat does.
+    has_periodic_write: bool,
     /// The point at which the workers first waited after a statement had committed changes for the
     /// first time since the last progress.
     ///
@@ -152,6 +161,8 @@ impl Waiting {
             last_progress: now,
             settling_since: now,
             settling_from: None,
+            is_late: false,
+            routine: BTreeSet::new(),
             events: 0,
             repetitions: 0,
             silent_timers: BTreeMap::new(),
@@ -159,6 +170,7 @@ impl Waiting {
             last_statements: BTreeMap::new(),
             writers: BTreeSet::new(),
             has_new_writer: false,
+            has_periodic_write: false,
             last_change: None,
             unmet: None,
             has_completed: false,
@@ -172,6 +184,9 @@ impl Waiting {
         self.last_progress = now;
         self.silent_timers.clear();
         self.writers.clear();
+        self.has_periodic_write = false;
+        self.routine.clear();
+        self.is_late = false;
         self.quiet_from = None;
         self.gives_up_at = None;
     }
@@ -206,7 +221,9 @@ impl Waiting {
     pub(super) fn note_commit(&mut self, process: usize) {
         self.is_handling = true;
         if let Some(sites) = self.last_statements.get(&process) {
-            self.has_new_writer |= self.writers.insert(*sites);
+            let is_new = self.writers.insert(*sites);
+            self.has_new_writer |= is_new;
+            self.has_periodic_write |= !is_new;
         }
     }
 
@@ -345,6 +362,7 @@ impl Episode<'_> {
             return Ok(Some(Outcome::Done));
         };
         let late = timer.map_or(0, |(first, _)| target - first);
+        self.waiting.is_late = lateness(quiet, 0).min(late) > LEAST_LATENESS;
         self.deployment.lateness = self.deployment.lateness.max(late);
         self.deployment.exceeds_bounds |= late > self.allowed_lateness();
         if late > LEAST_LATENESS && self.waiting.is_handling {
@@ -357,6 +375,37 @@ impl Episode<'_> {
             .next_multiple_of(TIME_GRID as u64);
         self.apply(Choice::Advance(by as i64))?;
         Ok(None)
+    }
+
+    /// Returns whether the step `choice` must let the other enabled steps go first. If `may_yield` is
+    /// false, the step is only recorded.
+    ///
+    /// Late timers make every heartbeat look expired. A queue could then take a job back from a worker
+    /// that is alive, which would hide that a fault has left the job stuck. So after late timers, a
+    /// statement with a new effect waits for the routine ones, which include the heartbeats. That is
+    /// not enough if a worker has a backlog of missed polls, so a new write then counts as doubtful.
+    pub(super) fn must_yield(&mut self, choice: Choice, may_yield: bool) -> bool {
+        let awaits_recovery = self.waiting.unmet.is_some()
+            && self.tally.strike == Strike::Hit
+            && self
+                .plan
+                .fault
+                .is_some_and(|fault| !fault.injection.is_delay());
+        if awaits_recovery && let Some(site) = places::site(self.global, choice) {
+            let step = (site, places::kind(self.global, choice));
+            if self.waiting.is_late && !self.waiting.routine.contains(&step) {
+                if may_yield {
+                    return true;
+                }
+                self.deployment.has_doubtful_recovery |= step.1 == PlaceKind::Write
+                    && self.waiting.has_periodic_write
+                    && !self.deployment.doubts.workers.is_empty()
+                    && self.outage.is_none()
+                    && self.has_backlog();
+            }
+            self.waiting.routine.insert(step);
+        }
+        false
     }
 
     /// Decides whether the episode is over, and returns its outcome if so. `target` is the time of
@@ -401,9 +450,13 @@ impl Episode<'_> {
             LONG_SETTLING_STEPS_MAX
         };
         let is_shown = self.plan.awaits_repetition && self.deployment.first_repetition.is_some();
-        if steps - *waiting.settling_from.get_or_insert(steps) > steps_max + punctual_steps
-            || is_shown
-        {
+        let (first_step, spent) = *waiting.settling_from.get_or_insert((steps, work::spent()));
+        let is_too_costly = !self.plan.is_punctual
+            && self
+                .plan
+                .settling_steps
+                .is_some_and(|limit| work::spent() - spent > limit);
+        if steps - first_step > steps_max + punctual_steps || is_too_costly || is_shown {
             settling = settling.min(SETTLING);
         }
         let settled = waiting.settling_since + settling;
