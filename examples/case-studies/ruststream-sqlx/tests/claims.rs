@@ -193,3 +193,19 @@ on_both_servers!(
     advisory_lock,
     advisory_lock_control
 );
+
+/// Prints how often a service that never exits handles a leased job under each kind of fault.
+#[test]
+fn contract() {
+    rowlock::postgres()
+        .setup("CREATE TABLE job (id BIGINT PRIMARY KEY, locked_until timestamptz)")
+        .setup("CREATE TABLE delivery (job_id BIGINT NOT NULL)")
+        .client("worker", |db| async move {
+            let service = postgres::service(db.url(), Service::Lease);
+            service.run().await.map_err(|error| error.to_string())
+        })
+        .count(2)
+        .enqueue("INSERT INTO job (id) VALUES ({n})")
+        .handled("job {n} handled")
+        .assert_no_violation();
+}
