@@ -246,7 +246,7 @@ impl<'a> Episodes<'a> {
     /// the check reaches its subject.
     pub(super) fn result(self, budget: Budget, has_evidence: bool) -> Attempt {
         let deadlines = match self.runner {
-            Ok(ref runner) => runner.survey.deadline_note(),
+            Ok(ref runner) => runner.profile.deadline_note(),
             Err(failed) => return *failed,
         };
         let is_cut_short = self.options.series.is_none()

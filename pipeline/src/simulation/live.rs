@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
-use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Survey, Worker};
+use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Worker, WorkerProfile};
 use rowlock_model::fault::FaultTable;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER, LiveCounts};
@@ -65,7 +65,7 @@ pub(super) struct Runner<'a> {
     /// Whether the setup ran under virtual time, so that every check of this case starts from the
     /// same state.
     is_repeatable: bool,
-    pub(super) survey: Survey,
+    pub(super) profile: WorkerProfile,
 }
 
 impl<'a> Runner<'a> {
@@ -106,7 +106,7 @@ impl<'a> Runner<'a> {
             options: options.clone(),
             db,
             is_repeatable,
-            survey: Survey::default(),
+            profile: WorkerProfile::default(),
         })
     }
 
@@ -174,7 +174,7 @@ impl<'a> Runner<'a> {
             .limits(options.limits.clone())
             .reductions(Reductions::NONE)
             .plans(PlanMode::Default);
-        let mut found = match explorer.live(series, &self.survey, on_progress) {
+        let mut found = match explorer.live(series, &self.profile, on_progress) {
             Ok(found) => found,
             Err(error) => {
                 let attempt = super::diagnose_error(scenario, case, &error);

@@ -13,7 +13,7 @@
 //!   claimed, `doubts` the workers that may not have recovered, and `solo` tests each of those alone.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
-//! * `survey` passes the places from the first series to the later ones.
+//! * `profile` passes the places from the first series to the later ones.
 //! * `story` describes what happened in a counterexample.
 
 mod claims;
@@ -23,11 +23,11 @@ mod episode;
 mod evidence;
 mod places;
 mod plan;
+mod profile;
 mod solo;
 mod statements;
 mod story;
 mod submission;
-mod survey;
 mod sweep;
 mod waiting;
 
@@ -47,9 +47,9 @@ use self::plan::{
     Arrival, FINAL_SETTLING, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, max_delay,
     max_length,
 };
+pub use self::profile::WorkerProfile;
 use self::solo::{Stall, shorter_outages};
 use self::story::{KeySteps, NOTABLE_LATENESS};
-pub use self::survey::Survey;
 use self::sweep::{Strike, Sweep};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
@@ -101,7 +101,7 @@ impl Explorer {
     /// a few jobs and at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
     /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. If there
     /// is no such process, the jobs are those of the setup, and each episode starts from the setup
-    /// again. All series of one check must get the same `survey`.
+    /// again. All series of one check must get the same `profile`.
     ///
     /// Without a violation, the verdict is [`IncompleteReason::NoViolation`], even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
@@ -113,12 +113,12 @@ impl Explorer {
     pub fn live(
         self,
         series: Series,
-        survey: &Survey,
+        profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         let mut key_steps = KeySteps::default();
         let mut found = self.run_limited(|run, limits| {
-            let (found, steps) = SeriesRun::new(run, limits, survey).run(series, progress)?;
+            let (found, steps) = SeriesRun::new(run, limits, profile).run(series, progress)?;
             key_steps = steps;
             Ok(found)
         })?;
@@ -210,7 +210,7 @@ impl Halt {
 struct SeriesRun<'a> {
     run: &'a mut ActiveExploration,
     limits: &'a Limits,
-    survey: &'a Survey,
+    profile: &'a WorkerProfile,
     /// The undo mark of the state before any program has started, and the number of nodes that each
     /// trie of recorded behavior had then.
     initial: (GlobalMark, Vec<usize>),
@@ -233,7 +233,7 @@ impl<'a> SeriesRun<'a> {
     fn new(
         run: &'a mut ActiveExploration,
         limits: &'a Limits,
-        survey: &'a Survey,
+        profile: &'a WorkerProfile,
     ) -> SeriesRun<'a> {
         let sizes = run.global.tries.iter().map(|trie| trie.len()).collect();
         let deployment = Deployment::new(&run.global);
@@ -249,7 +249,7 @@ impl<'a> SeriesRun<'a> {
             tally: Tally::default(),
             run,
             limits,
-            survey,
+            profile,
         }
     }
 
@@ -367,7 +367,7 @@ impl<'a> SeriesRun<'a> {
             && series.is_sweep
             && let Some(micros) = tally.idle_micros
         {
-            self.survey.note_idle_time(micros);
+            self.profile.note_idle_time(micros);
         }
         self.run.global.undo_to(self.initial.0);
         let mut live = tally.counts;
@@ -421,17 +421,20 @@ impl<'a> SeriesRun<'a> {
         };
         if has_producer {
             self.play(Plan::orderly(sampler, 1, None), progress)?;
-            if self.survey.places.get().is_none() {
+            if self.profile.places.get().is_none() {
                 // A later fault cannot hit a statement or event that occurs only at startup.
                 self.tally.places.clear();
                 // A worker may send one statement for a single job, and another for a batch.
                 self.play(faultless(sampler, 1, 0), progress)?;
                 self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
             }
-            let places = self.survey.places.get_or_init(|| self.tally.places.clone());
+            let places = self
+                .profile
+                .places
+                .get_or_init(|| self.tally.places.clone());
             self.tally.places.clone_from(places);
             let handlers = self
-                .survey
+                .profile
                 .handlers
                 .get_or_init(|| self.tally.handlers.clone());
             self.tally.handlers.extend(handlers);

@@ -12,7 +12,7 @@ use super::plan::SECOND;
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct WorkerProfile {
     /// The statements and events of workers that get jobs from a producer. Finding them takes many
     /// steps, so only the first series does that.
     pub(super) places: OnceCell<Vec<Place>>,
@@ -22,7 +22,7 @@ pub struct Survey {
     idle_micros: Cell<Option<i64>>,
 }
 
-impl Survey {
+impl WorkerProfile {
     /// Records that a series has ended `micros` after its last job, although timers were left.
     pub(super) fn note_idle_time(&self, micros: i64) {
         let least = self.idle_micros.get().unwrap_or(micros).min(micros);
@@ -59,11 +59,11 @@ mod tests {
     #[test]
     fn the_note_names_the_shortest_wait_of_all_series() {
         let note_after = |hours: &[i64]| {
-            let survey = Survey::default();
+            let profile = WorkerProfile::default();
             for count in hours {
-                survey.note_idle_time(count * 3_600 * SECOND);
+                profile.note_idle_time(count * 3_600 * SECOND);
             }
-            survey.deadline_note()
+            profile.deadline_note()
         };
         assert_eq!(note_after(&[]), None);
         assert_eq!(note_after(&[25, 7, 25]), note_after(&[6]));
