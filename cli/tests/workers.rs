@@ -193,13 +193,27 @@ fn a_poll_before_the_arrival_of_a_job_is_no_stale_read() {
 }
 
 #[test]
-fn a_finding_says_that_no_fix_is_tried() {
-    let worker = shell_command(
-        "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; again",
-    );
-    let never = "--never=SELECT n FROM counter WHERE due IS NOT NULL";
-    let found = check(&[never, "--fixes=auto"], &worker);
-    assert_reports(&found, 1, &["tries no fixes for workers that never exit"]);
+fn a_lock_is_a_fix_only_if_it_lasts_until_the_claim() {
+    let options = [
+        "--at-most-once=job * handled",
+        "--faults=none",
+        "--fixes=auto",
+    ];
+    let [claim, handler] = [
+        "DELETE FROM counter WHERE n = :last",
+        "report job :last handled",
+    ];
+    for (first, second, is_fixed) in [(claim, handler, true), (handler, claim, false)] {
+        let worker = shell_command(&format!(
+            "SELECT n FROM counter LIMIT 1; poll 3000; {first}; {second}; again"
+        ));
+        let (code, text) = check(&options, &worker);
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert_eq!(code, 1, "{text}");
+        for part in ["fix: add FOR UPDATE", "is gone without a fault (all orders"] {
+            assert_eq!(text.contains(part), is_fixed, "{text}");
+        }
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ def report_of(directory, worker, *options):
     return " ".join(finished.stdout.split())
 
 
-def test_a_double_claim_has_a_check_an_act_and_advice(tmp_path):
+def test_a_double_claim_has_a_check_an_act_and_a_fix(tmp_path):
     worker = """\
 db = psycopg.connect(URL, autocommit=True)
 while True:
@@ -41,7 +41,7 @@ while True:
     time.sleep(1)
 """
     report = report_of(tmp_path, worker, "--only-series=1")
-    for part in ["check: SELECT n", "act: deletes 0 rows", "Check then act", "keep the checked"]:
+    for part in ["check: SELECT n", "act: deletes 0 rows", "Check then act", "add FOR UPDATE"]:
         assert part in report
     assert "→ 0 rows" not in report
 

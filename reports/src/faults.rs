@@ -72,6 +72,17 @@ fn coverage(row: &FaultRow) -> String {
     parts.join("; ")
 }
 
+/// Returns which runs all rows of `table` rest on, such as `without a fault (all orders) and with a
+/// crash (9 episodes)`. A check whose search has covered everything may have no rows.
+pub fn coverage_by_fault(table: &FaultTable) -> String {
+    let rows = table.rows.iter().map(|row| match row.fault {
+        None => format!("without a fault ({})", coverage(row)),
+        Some(kind) => format!("with {} ({})", kind.with_article(), coverage(row)),
+    });
+    rows.reduce(|all, row| format!("{all} and {row}"))
+        .unwrap_or_else(|| "in all orders".to_owned())
+}
+
 /// Returns the three cells of the heading and of each row, or nothing if the table has no rows.
 fn cells(table: &FaultTable) -> Vec<[String; 3]> {
     let subject = if table.has_contract {

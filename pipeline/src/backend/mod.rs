@@ -8,12 +8,14 @@
 mod server;
 mod server_claim;
 mod simulator;
+mod worker_trials;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::rewrite::Rewriter;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
@@ -73,6 +75,27 @@ pub(crate) trait Backend {
     /// Prepares to try fixes for the violation in `found`, which must be the result of the last
     /// search.
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_>;
+}
+
+/// Returns whether `found` is the result of workers that never exit, or comes from episodes. No search
+/// can then try a fix in all runs of `case`.
+pub(crate) fn is_of_workers(case: &Case, found: &Exploration) -> bool {
+    let keeps_polling =
+        |leftover: &Leftover| matches!(leftover.kind, LeftoverKind::LaterWakeups(_));
+    case.live.enqueue.is_some()
+        || case.live.has_first_job
+        || found.scope.live.is_some()
+        || found.leftovers.iter().any(keeps_polling)
+}
+
+/// Returns the number of delays that the violation in `found` needs, if that is more than the one delay
+/// that a search has by default.
+fn further_delays(found: &Exploration) -> Option<u32> {
+    found
+        .scope
+        .delays
+        .map(|level| level.count)
+        .filter(|count| *count > 1)
 }
 
 /// Runs a case with one candidate fix after another. Each such run is a *trial*, and all trials

@@ -24,7 +24,11 @@ use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::{Expectation, Process};
 use rowlock_wire::explore::Seeds;
 
-use super::{Backend, ErrorRules, SearchContext, SearchOptions, Trial, TrialLimits, Trials};
+use super::worker_trials::WorkerTrials;
+use super::{
+    Backend, ErrorRules, SearchContext, SearchOptions, Trial, TrialLimits, Trials, further_delays,
+    is_of_workers,
+};
 use crate::database::simulator;
 use crate::report::Diagnostic;
 use crate::run::check::remember_secrets;
@@ -61,6 +65,9 @@ pub(crate) struct Simulator<'a> {
     /// The receiver of the first violation after which the check continues.
     on_violation: &'a OnViolation<'a>,
     has_reported: Cell<bool>,
+    /// The case with its producer, if the searched case has only [the first job](Case::with_first_job).
+    /// The trials of fixes need it for their episodes.
+    pub(crate) with_producer: Option<&'a Case>,
 }
 
 impl<'a> Simulator<'a> {
@@ -73,6 +80,7 @@ impl<'a> Simulator<'a> {
             trial_runs: Rc::default(),
             on_violation: &|_, _| {},
             has_reported: Cell::new(false),
+            with_producer: None,
         }
     }
 
@@ -312,18 +320,31 @@ impl Backend for Simulator<'_> {
         options.programs.deadline = limits.deadline;
         let runs_max = RUNS.0 + RUNS.1 * found.counts.program_runs;
         let steps_max = meter::with_overdraft(options.budget(self.context.selected.case));
-        Box::new(SimulatorTrials {
-            delays: found
-                .scope
-                .delays
-                .map(|level| level.count)
-                .filter(|count| *count > 1),
+        let selected = self.context.selected;
+        let has_workers = is_of_workers(selected.case, found);
+        let trials = Box::new(SimulatorTrials {
+            omits_programs: has_workers,
+            delays: further_delays(found),
             _allowance: Some(Allowance::part(
                 steps_max.saturating_sub(found.counts.steps),
             )),
             total_runs: Rc::clone(&self.trial_runs),
-            ..SimulatorTrials::new(self.context, options, runs_max)
-        })
+            ..SimulatorTrials::new(self.context, options.clone(), runs_max)
+        });
+        if has_workers {
+            let case = self.with_producer.unwrap_or(selected.case);
+            Box::new(WorkerTrials::new(
+                SelectedCase {
+                    case,
+                    ..selected.clone()
+                },
+                found,
+                options,
+                trials,
+            ))
+        } else {
+            trials
+        }
     }
 }
 
@@ -428,6 +449,8 @@ struct SimulatorTrials<'a> {
     counted_runs: u64,
     /// The number of delays that the violation needs, if that is more than a search has by default.
     delays: Option<u32>,
+    /// Whether each program is replaced by a process that does nothing.
+    omits_programs: bool,
     /// The steps that the search for the violation has left for all trials together.
     _allowance: Option<Allowance>,
 }
@@ -448,6 +471,7 @@ impl<'a> SimulatorTrials<'a> {
             total_runs: Rc::default(),
             counted_runs: 0,
             delays: None,
+            omits_programs: false,
             _allowance: None,
         }
     }
@@ -473,7 +497,11 @@ impl<'a> SimulatorTrials<'a> {
             let left = self.runs_max.saturating_sub(self.seeds.runs());
             self.seeds.allow_runs(left);
             let (db, (_, specs)) = self.loaded.as_ref()?;
-            return Some((db.clone(), specs.clone()));
+            let mut specs = specs.clone();
+            for spec in specs.iter_mut().filter(|_| self.omits_programs) {
+                *spec = ProcessSpec::new(spec.name.clone(), |_| async {});
+            }
+            return Some((db.clone(), specs));
         }
         Some((simulator(case), Vec::new()))
     }

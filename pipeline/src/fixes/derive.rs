@@ -61,7 +61,7 @@ pub(super) struct Deriver<'a> {
     pub(super) input: &'a str,
     /// Whether the case contains all the code that a global setting, such as the isolation level,
     /// would affect. It is false in a scan, which races only two of the application's requests at a
-    /// time.
+    /// time, and for workers, whose real handlers are usually replaced for the check.
     pub(super) is_whole_program: bool,
 }
 

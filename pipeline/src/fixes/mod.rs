@@ -28,7 +28,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch, Process};
@@ -41,7 +40,7 @@ use self::keys::Keys;
 pub(crate) use self::lookup::searched_columns;
 use self::migration::Migration;
 use self::trial::{Rejection, Trier};
-use crate::backend::{Backend, SearchOptions, TrialLimits, Trials};
+use crate::backend::{Backend, SearchOptions, TrialLimits, Trials, is_of_workers};
 use crate::run::check::Checker;
 use crate::run::suite::SelectedCase;
 use crate::run::{Case, Failure, TryFixes};
@@ -114,25 +113,30 @@ impl Checker<'_> {
                 .violation_to_fix(report)
                 .is_some_and(|found| !found.is_for_review() && !found.is_due_to_new_schema());
         let explore = &self.config.explore;
-        // For workers that never exit, each candidate would have to repeat all the random episodes,
-        // which takes too long.
-        let keeps_polling =
-            |leftover: &Leftover| matches!(leftover.kind, LeftoverKind::LaterWakeups(_));
-        let is_live = selected.case.live.has_first_job
-            || report.exploration().is_some_and(|found| {
-                found.scope.live.is_some() || found.leftovers.iter().any(keeps_polling)
-            });
+        let is_live = report
+            .exploration()
+            .is_some_and(|found| is_of_workers(selected.case, found));
         if is_wanted && is_live {
             report.fixes.get_or_insert_default().is_live = true;
         }
         // `rowlock merge` reports the results of programs that ran in shards, and may not be
         // allowed to run those programs itself.
         let is_forbidden = selected.case.has_programs() && !explore.allow_programs;
+        // Only a lock is tried for workers, which needs a stale read. A real server has no episodes
+        // in which to try it.
+        let has_no_trial = is_live
+            && report.exploration().is_none_or(|found| {
+                found.scope.backend.is_real()
+                    || !found.verdict.violation().is_some_and(Violation::has_cause)
+            });
         // The statements of a program on SQLite never leave its process, so nothing can rewrite them.
-        if !is_wanted || is_live || is_forbidden || selected.case.has_programs_on_sqlite() {
+        if !is_wanted || has_no_trial || is_forbidden || selected.case.has_programs_on_sqlite() {
             return Ok(());
         }
-        let advice = report.fixes.replace(Fixes::default());
+        let advice = report.fixes.replace(Fixes {
+            is_live,
+            ..Fixes::default()
+        });
         (self.on_finding)(report)?;
         let (Some(exploration), Some(violation)) = (report.exploration(), report.violation())
         else {
@@ -185,6 +189,7 @@ fn find(
 ) -> Fixes {
     let mut fixes = Fixes {
         orms: orms(case, violation),
+        is_live: is_of_workers(case, exploration),
         ..Fixes::default()
     };
     let is_stopped = |trials: &dyn Trials| trials.is_exhausted() || interrupt::is_pending();
@@ -203,7 +208,7 @@ fn find(
         serial: &trier.serial,
         keys: Keys::read(case.database, |sql| trials.query(sql)),
         input: surroundings.recorded_input.unwrap_or(&input),
-        is_whole_program: surroundings.recorded_input.is_none(),
+        is_whole_program: surroundings.recorded_input.is_none() && !fixes.is_live,
     };
     let mut migration = Migration::find(&history, case.database);
     let mut candidates = VecDeque::from(match &mut migration {

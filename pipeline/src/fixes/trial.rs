@@ -11,13 +11,13 @@ use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Outcome, Value};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_oracle::windows::telling_subjects;
 use rowlock_real::proxy::Errors;
-use rowlock_reports::fixes::{Change, Fix};
+use rowlock_reports::fixes::{Change, Fix, coverage_by_fault};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Body;
 use rowlock_scenarios::source::Text;
 
 use super::edit::Candidate;
-use crate::backend::{ErrorRules, Trial, Trials, is_transient};
+use crate::backend::{ErrorRules, Trial, Trials, is_of_workers, is_transient};
 
 /// The code of the error with which MySQL and MariaDB abort a transaction to end a deadlock.
 const INNODB_DEADLOCK: &str = "1213";
@@ -250,6 +250,7 @@ impl<'t> Trier<'t> {
         if let Some(violation) = found.verdict.violation() {
             return Err(Rejection::Violated(Box::new(violation.clone())));
         }
+        let is_sample = found.scope.live.is_some() && found.verdict.is_clean_sample();
         match found.verdict {
             // An event that a property counts, or a write to the tables of its query, may never
             // occur. That is acceptable here, because it may have occurred only as a result of the
@@ -259,6 +260,7 @@ impl<'t> Trier<'t> {
                     return Err(Rejection::CutShort);
                 }
             }
+            _ if is_sample => {}
             Verdict::Incomplete(_) => return Err(Rejection::CutShort),
             _ => return Err(Rejection::Harmful),
         }
@@ -294,6 +296,8 @@ impl<'t> Trier<'t> {
             new_errors: new_errors.collect(),
             states: found.counts.states,
             runs: found.counts.orders.map(|_| found.counts.executions),
+            coverage: is_of_workers(trials.case(), self.exploration)
+                .then(|| coverage_by_fault(&found.faults)),
             is_bounded: found.scope.switches.is_some(),
             remaining,
             left_out: found.notes.first().map(ToString::to_string),

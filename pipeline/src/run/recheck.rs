@@ -72,6 +72,8 @@ pub(super) struct CaseState<'a> {
     /// The case as it was searched, which may differ from the original in its server version, its
     /// setup and its bound on clock advances.
     pub(super) case: Case,
+    /// The case with its producer, if the setup of `case` adds the first job in place of that.
+    with_producer: Option<Case>,
     pub(super) is_imported: bool,
     pub(super) attempt: Attempt,
     /// The duration of all searches on the simulator.
@@ -102,8 +104,9 @@ impl CaseState<'_> {
         if let Some(found) = self.attempt.found() {
             self.case.bounds.clock = self.case.bounds.clock.max(found.bounds.clock);
             // Likewise, they need the job that a search has added to the setup.
-            if found.scope.live.is_none() {
-                self.case = self.case.with_first_job(&self.original.scenario.source);
+            if found.scope.live.is_none() && self.case.live.enqueue.is_some() {
+                let searched = self.case.with_first_job(&self.original.scenario.source);
+                self.with_producer = Some(std::mem::replace(&mut self.case, searched));
             }
         }
     }
@@ -135,6 +138,7 @@ impl Checker<'_> {
         let mut state = CaseState {
             original: selected,
             case: selected.case.clone(),
+            with_producer: None,
             is_imported: selected.is_imported,
             steps: attempt.steps,
             attempt,
@@ -258,6 +262,7 @@ impl Checker<'_> {
             return Err(missing);
         }
         let mut backend = Simulator::new(self.context(selected), &[]);
+        backend.with_producer = state.with_producer.as_ref();
         let options = SearchOptions::of_check(self.config, selected.case);
         self.follow_up(&mut backend, selected, &options, state.elapsed, report);
         Ok(())

@@ -148,7 +148,7 @@ impl<'a> Episodes<'a> {
             is_sweep,
             steps: steps.max(1),
             // Only the first violation is shown.
-            shrinking_steps: if self.are_decisive() {
+            shrinking_steps: if self.are_decisive() || self.options.trial.is_some() {
                 0
             } else if is_sweep && fault.as_ref() == kinds.last() {
                 // No later row needs the steps.

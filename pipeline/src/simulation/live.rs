@@ -138,7 +138,11 @@ impl<'a> Runner<'a> {
         let server = db.protocol().expect("its clock has been started");
         let workers = programs::clients(case, options).map(|mut client| {
             client.may_lose_sessions |= sends_pings;
-            client.into_worker(server, seed)
+            let rewriter = options
+                .trial
+                .as_ref()
+                .map(|trial| Arc::clone(&trial.rewriter));
+            client.into_worker(server, seed, rewriter)
         });
         let workers = Vec::from_iter(workers);
         let producer = case.live.enqueue.as_ref().map(|enqueue| match enqueue {

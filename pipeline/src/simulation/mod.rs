@@ -21,6 +21,7 @@ mod stages;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_embedded::internals::with_default_mode;
 use rowlock_engine::database::{BoxedEngine, Response};
@@ -31,6 +32,7 @@ use rowlock_explorer::{
 use rowlock_model::fault::FaultKind;
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
+use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::scope::BoundKind;
 use rowlock_model::sql_text::Statement;
@@ -105,6 +107,17 @@ pub struct ExploreOptions {
     /// The process to debug with `ROWLOCK_DEBUG`, if any. The search saves that process's requests
     /// and replies in each counterexample.
     pub debugging: Option<debugging::Debugging>,
+    /// The fix that this check tries, if it is such a trial.
+    pub trial: Option<TrialOptions>,
+}
+
+/// The options of a check that only tries a fix for workers. It does not shrink its counterexample.
+#[derive(Clone, Debug)]
+pub struct TrialOptions {
+    /// Applies the fix to the statements of the programs.
+    pub(crate) rewriter: Arc<dyn Rewriter>,
+    /// The number of steps after which the check omits the stages that follow the sweep.
+    pub(crate) sufficient_steps: u64,
 }
 
 impl ExploreOptions {

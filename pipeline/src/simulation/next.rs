@@ -78,6 +78,8 @@ pub(super) struct ProgramFacts {
     pub(super) may_have_wrong_ping: bool,
     /// Whether the time limit has been reached, or the user has asked to stop.
     pub(super) must_stop: bool,
+    /// Whether the check tries a fix, and has used the steps that suffice for that.
+    pub(super) has_tried_enough: bool,
 }
 
 impl Next {
@@ -151,7 +153,7 @@ fn later_stages(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
     let has_episodes = calls_for_episodes(found, programs);
     let mut stages = Vec::from_iter(has_stops.then_some(Next::ExamineStops));
     stages.extend(has_episodes.then_some(Next::Sweep));
-    if programs.must_stop || has_stopped_at_violation(found) {
+    if programs.must_stop || programs.has_tried_enough || has_stopped_at_violation(found) {
         return stages;
     }
     // No number of steps would finish the search of a worker that keeps polling.

@@ -190,6 +190,9 @@ pub(crate) fn load(
     let server = db.protocol().expect("its clock has been started");
     let specs = clients(case, options).map(|client| client.into_process(server, seeds));
     let specs = specs.collect();
+    if let Some(trial) = &options.trial {
+        seeds.rewrite_with(&trial.rewriter);
+    }
     Ok((db, (start, specs)))
 }
 

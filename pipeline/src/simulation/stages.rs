@@ -243,6 +243,9 @@ impl<'a> Check<'a> {
     /// Returns the budget from which random episodes and further delays take their shares. They could
     /// use any number of steps, so they do not grow with a budget that is meant for the search.
     fn optional_steps(&self) -> u64 {
+        if let Some(trial) = &self.options.trial {
+            return trial.sufficient_steps.saturating_sub(self.meter.used());
+        }
         match self.meter.budget {
             Budget::Steps(steps) if self.case.live.searches_first => {
                 steps.min(Budget::DEFAULT_STEPS)
@@ -488,6 +491,7 @@ impl<'a> Check<'a> {
                 .rows
                 .first()
                 .is_some_and(|row| row.violated.is_some()),
+            has_tried_enough: options.trial.is_some() && self.optional_steps() == 0,
             wrongly_shared: seeds.wrongly_shared(),
             may_have_wrong_ping: seeds.may_have_wrong_ping(),
             must_stop: options.programs.must_stop() || interrupt::is_pending(),

@@ -18,6 +18,7 @@ use serde::Serialize;
 
 pub use rowlock_model::call_stack::Orm;
 
+pub use crate::faults::coverage_by_fault;
 use crate::json::{CaseKeys, SCHEMA, line};
 use crate::layout::wrap;
 use crate::style::paint;
@@ -60,8 +61,8 @@ pub struct Fixes {
     /// has not run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,
-    /// Whether no fix has been tried, because the finding comes from a check of workers that never
-    /// exit, which would take too long to repeat for each change.
+    /// Whether the finding comes from workers that never exit, or from an episode. A fix is then
+    /// tried only in [some runs](Fix::coverage).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_live: bool,
     /// The ORMs that have sent the statements on which the violation depends. If no call stack is
@@ -89,6 +90,10 @@ pub struct Fix {
     /// a statement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<u64>,
+    /// If the change was tried on workers, the runs that tested it, such as `without a fault (40
+    /// episodes)`. The other kinds of faults were not tried, and no serial runs were compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<String>,
     /// Whether the search that verified the change was limited to the orders in which one request
     /// is interrupted once. Such a search looks only for the original violation and for new ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

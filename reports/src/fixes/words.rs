@@ -109,6 +109,11 @@ impl Fix {
         } else {
             "the data is safe"
         };
+        if let Some(runs) = &self.coverage {
+            return format!(
+                "Checked: {result} {runs}. Run the whole check again after the change."
+            );
+        }
         let extent = match self.runs {
             Some(runs) if self.is_bounded => format!(
                 "every order that interrupts one request once ({})",
@@ -144,6 +149,11 @@ impl Fix {
             _ => Vec::new(),
         };
         details.dedup();
+        if self.coverage.is_some() && self.adds_transaction() {
+            details.push(
+                "Commit that transaction before the worker runs the job or sleeps.".to_owned(),
+            );
+        }
         details.extend(spelling::line(self, orms));
         details.extend(migration::caveat(self).map(str::to_owned));
         let others = self
@@ -322,7 +332,6 @@ impl Fixes {
             None if self.is_postponed => {
                 "the scan ended before it tried fixes for this race; repeat this race alone to try them"
             }
-            None if self.is_live => "Rowlock tries no fixes for workers that never exit",
             None if self.is_interrupted => "the search for a fix was interrupted",
             None if self.is_out_of_time => {
                 "the time limit ended the search for a fix; a longer limit may find one"
@@ -390,16 +399,6 @@ mod tests {
             ..Fixes::default()
         };
         let reason = "the scan ended before it tried fixes for this race; repeat this race alone to try them";
-        assert_eq!(fixes.shortfall().as_deref(), Some(reason));
-    }
-
-    #[test]
-    fn the_live_mode_says_that_it_tries_no_fix() {
-        let fixes = Fixes {
-            is_live: true,
-            ..Fixes::default()
-        };
-        let reason = "Rowlock tries no fixes for workers that never exit";
         assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 

@@ -27,6 +27,7 @@ use self::calls::Calls;
 use super::clock::start_of_second;
 use super::recording::{Input, Recording, Step};
 use super::requests::{listens, results};
+use super::run::Behavior;
 use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
 use super::{http, waiting};
@@ -80,6 +81,7 @@ pub(super) async fn act(
     let mut has_given_up = false;
     let mut has_lost_session = false;
     let has_virtual_time = recording.borrow().has_virtual_time();
+    let is_worker = recording.borrow().limits.wakeups.is_some();
     let (mut next, start) = waiting::start(recording, host).await;
     let mut time = start;
     // An input that has arrived, with its time, while the program first gets the timers before it.
@@ -104,11 +106,7 @@ pub(super) async fn act(
             recording.borrow_mut().has_timed_out = true;
             return waiting::cut_off(host).await;
         }
-        if step.behavior.exit.is_some() || !step.behavior.responses.is_empty() {
-            for session in idle.values_mut() {
-                session.end_added_transaction().await;
-            }
-        }
+        end_added_transactions(&mut idle, &step.behavior, is_worker).await;
         printed += &step.behavior.output;
         let responses = &step.behavior.responses;
         http::report(host, responses, &bindings, may_fail);
@@ -302,8 +300,28 @@ pub(super) async fn send(
     (origin.session, session, reply)
 }
 
+/// Ends the transactions that a fix has added on the `idle` sessions, if the program's `behavior` shows
+/// that their work is done. That is so when it exits or responds. A worker does neither, so its added
+/// transaction lasts only as long as one statement follows another, and never covers a job or a sleep.
+pub(super) async fn end_added_transactions(
+    idle: &mut BTreeMap<usize, SimSession>,
+    behavior: &Behavior,
+    is_worker: bool,
+) {
+    let has_finished = behavior.exit.is_some() || !behavior.responses.is_empty();
+    let has_effect = !behavior.events.is_empty() || !behavior.calls.is_empty();
+    if has_finished || (is_worker && (has_effect || behavior.requests.is_empty())) {
+        for session in idle.values_mut() {
+            session.end_added_transaction().await;
+        }
+    }
+}
+
 /// Passes the statements of a new session through the fix that is being tried, if any.
-fn rewritten(mut session: SimSession, rewriter: Option<&Arc<dyn Rewriter>>) -> SimSession {
+pub(super) fn rewritten(
+    mut session: SimSession,
+    rewriter: Option<&Arc<dyn Rewriter>>,
+) -> SimSession {
     if let Some(rewriter) = rewriter {
         session.rewrite_with(rewriter, None, TransactionState::default());
     }

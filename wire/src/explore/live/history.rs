@@ -16,6 +16,7 @@ use rowlock_model::ErrorClass;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::Disruption;
 use rowlock_model::leftover::Leftover;
+use rowlock_model::rewrite::Rewriter;
 use rowlock_program::{Files, Program, seed};
 
 use super::SeriesSeed;
@@ -71,7 +72,7 @@ impl Input {
 
 /// An input and the program's reaction to it.
 pub(super) struct Step {
-    input: Input,
+    pub(super) input: Input,
     /// When the input arrived, in microseconds since 1970.
     time: i64,
     /// The response of the HTTP service, if the input is an `Input::Response`.
@@ -126,6 +127,8 @@ pub(super) struct Histories {
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
     pub(super) denials: Denials,
+    /// The fix that is being tried, if any.
+    pub(super) rewriter: Option<Arc<dyn Rewriter>>,
 }
 
 /// Gives a run an input at `time`, and returns its reaction.
@@ -174,6 +177,7 @@ impl Histories {
             runs: 0,
             ends_by_itself: false,
             has_outage: false,
+            rewriter: None,
             cutoff: None,
             denials: Denials::default(),
         }

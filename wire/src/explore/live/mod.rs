@@ -18,6 +18,7 @@ mod setup;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_engine::protocol::Protocol;
 use rowlock_explorer::runtime::RequestOrigin;
@@ -25,6 +26,7 @@ use rowlock_explorer::{LiveProgram, ProcessSpec};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
+use rowlock_model::rewrite::Rewriter;
 use rowlock_program::Program;
 
 use self::history::Histories;
@@ -52,10 +54,18 @@ impl Client {
     /// A worker may wait for Rowlock's idle signal, which makes it shut down in an exhaustive
     /// search. It can do so here too, so that one program serves both modes, but the live mode
     /// never sends the signal.
-    pub fn into_worker(mut self, server: &dyn Protocol, seed: SeriesSeed) -> (ProcessSpec, Runs) {
+    ///
+    /// `rewriter` changes the statements of the worker, in order to try a fix.
+    pub fn into_worker(
+        mut self,
+        server: &dyn Protocol,
+        seed: SeriesSeed,
+        rewriter: Option<Arc<dyn Rewriter>>,
+    ) -> (ProcessSpec, Runs) {
         self.program = self.program.with_idle_signal();
         let may_fail = self.may_fail;
         let (name, shared) = self.into_histories(server, seed);
+        shared.0.borrow_mut().rewriter = rewriter;
         let program = Rc::clone(&shared);
         let main = move |worker| {
             let shared = Rc::clone(&shared);

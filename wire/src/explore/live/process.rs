@@ -23,7 +23,7 @@ use super::excuse::Excuse;
 use super::history::{Histories, Input, StepId};
 use super::producer::Producer;
 use crate::explore::calls::RecordedCall;
-use crate::explore::process::{Ended, report, send};
+use crate::explore::process::{Ended, end_added_transactions, report, rewritten, send};
 use crate::explore::requests::listens;
 use crate::explore::seeds::instance_number;
 use crate::explore::waiting::{cut_off, notification};
@@ -92,7 +92,7 @@ pub(super) async fn work(
     mut worker: Worker,
     may_fail: bool,
 ) -> Ended {
-    let session = worker.session();
+    let session = rewritten(worker.session(), histories.borrow().rewriter.as_ref());
     let host = &worker.host;
     let disruption = host.await_start().await;
     let mut excuse = Excuse::default();
@@ -218,6 +218,7 @@ async fn follow(
     excuse: &mut Excuse,
     mut producer: Option<&mut Producer>,
 ) -> Result<Ending, Stalled> {
+    let rewriter = histories.borrow().rewriter.clone();
     let mut in_flight = FuturesUnordered::new();
     // The time at which each outstanding request was sent, by session.
     let mut sent_at = BTreeMap::new();
@@ -229,6 +230,8 @@ async fn follow(
     let mut calls = Vec::<RecordedCall>::new();
     let mut listening = BTreeSet::new();
     let mut output = String::new();
+    // Whether the fix that is being tried has caused an error that the program need not handle yet.
+    let mut has_new_error = false;
     loop {
         let Some(id) = next else {
             return cut_off(host).await;
@@ -251,6 +254,10 @@ async fn follow(
         if !behavior.events.is_empty() || !behavior.calls.is_empty() {
             excuse.note_work();
         }
+        // The end of a connection in an outage rolls its transaction back.
+        if !matches!(step.input, Input::Disruption(_)) {
+            end_added_transactions(&mut idle, behavior, true).await;
+        }
         for line in &behavior.events {
             report(host, Arc::clone(line)).await;
         }
@@ -262,7 +269,7 @@ async fn follow(
         if let Some(exit) = behavior.exit.clone() {
             return Ok(Ending {
                 exit,
-                is_excused: excuse.applies(),
+                is_excused: excuse.applies() || has_new_error,
                 output,
             });
         }
@@ -282,7 +289,7 @@ async fn follow(
                 origin,
                 idle.remove(at),
                 request.clone(),
-                None,
+                rewriter.as_ref(),
                 pending(),
             ));
         }
@@ -388,6 +395,9 @@ async fn follow(
             };
             let dialect = session.dialect();
             idle.insert(at, session);
+            if let (Some(rewriter), Some(error)) = (&rewriter, reply.response.error()) {
+                has_new_error |= rewriter.excuses(error);
+            }
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
             let mut results = reply.response.replies().iter();
