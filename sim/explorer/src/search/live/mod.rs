@@ -514,9 +514,6 @@ impl<'a> SeriesRun<'a> {
         {
             let jobs = usize::from(has_producer) * sweep.jobs_for(fault);
             let plan = Plan::orderly(sampler, jobs, Some(fault));
-            // The workers are tested right after the first outage. A later fault could make a stalled
-            // worker exit, and so hide it.
-            let is_first_outage = fault.injection.is_idle_outage() && self.begun == earlier;
             result = self.play(plan, progress);
             if result.is_ok() && self.deployment.has_doubtful_recovery {
                 result = Err(Halt::stopped(format!(
@@ -529,7 +526,8 @@ impl<'a> SeriesRun<'a> {
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.tally.strike);
             }
-            if is_first_outage {
+            // A later fault could make a stalled worker exit, and so hide it.
+            if fault.injection.is_idle_outage() {
                 result = result.and_then(|()| self.test_workers_alone());
             }
         }

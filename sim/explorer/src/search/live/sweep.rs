@@ -103,8 +103,23 @@ impl Sweep {
             );
             (kind == FaultKind::Outage && has_producer).then_some(fault)
         };
-        sweep.remaining.extend(restart(Moment::Idle, longest));
-        for (at, &place) in places.iter().enumerate() {
+        // Outages of idle workers come first, since a queue may lose an interrupted job by design, which
+        // ends the sweep. A brief one can stall a worker that would exit during a long one.
+        let brief = longest.min(BRIEF_OUTAGE);
+        let lengths = [longest]
+            .into_iter()
+            .chain((brief < longest).then_some(brief));
+        sweep
+            .remaining
+            .extend(lengths.filter_map(|length| restart(Moment::Idle, length)));
+        // The idle outages use `OutageForm::nth(0)`.
+        let mut outages = usize::from(has_producer);
+        let mut places = Vec::from_iter(places.iter().copied().enumerate());
+        if !has_producer {
+            // The places then begin with the start of the workers, and not with the arrival of a job.
+            places.rotate_left(claim.unwrap_or(0));
+        }
+        for (at, place) in places {
             for &(mut injection, is_after) in ways {
                 let is_point = match place.kind {
                     _ if injection.moment() == Some(Moment::NextWait) => Some(at) == claim,
@@ -119,7 +134,8 @@ impl Sweep {
                     continue;
                 }
                 if let Injection::Outage(_, form) = &mut injection {
-                    *form = OutageForm::nth(sweep.remaining.len());
+                    *form = OutageForm::nth(outages);
+                    outages += 1;
                 }
                 let has_late_rival = injection == Injection::Pause && !has_producer;
                 sweep.remaining.push_back(Fault {
@@ -134,12 +150,8 @@ impl Sweep {
                 });
             }
         }
-        // The brief outages come last, since a long one could restart a worker that they have stalled.
-        for moment in [Moment::Idle, Moment::NextWait] {
-            sweep
-                .remaining
-                .extend(restart(moment, longest.min(BRIEF_OUTAGE)));
-        }
+        // This outage comes last, since a long one could restart a worker that it has stalled.
+        sweep.remaining.extend(restart(Moment::NextWait, brief));
         sweep
     }
 
@@ -201,14 +213,23 @@ mod tests {
     /// reads its statistics.
     fn sweep(kind: FaultKind) -> Sweep {
         use PlaceKind::{Event, Read, Write};
-        let places = (1..).zip([Read, Write, Event, Write, Read]);
+        sweep_of(kind, &[Read, Write, Event, Write, Read], true)
+    }
+
+    fn sweep_of(kind: FaultKind, places: &[PlaceKind], has_producer: bool) -> Sweep {
+        let places = (1..).zip(places.iter().copied());
         let places = places.map(|(site, kind)| Place {
             program: 0,
             site,
             previous: None,
             kind,
         });
-        Sweep::new(kind, &Vec::from_iter(places), 1, true)
+        Sweep::new(
+            kind,
+            &Vec::from_iter(places),
+            2 * BRIEF_OUTAGE,
+            has_producer,
+        )
     }
 
     /// Runs a sweep to its end, and returns the sites at which it has aimed its faults.
@@ -231,6 +252,13 @@ mod tests {
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
         );
+    }
+
+    #[test]
+    fn the_writes_of_a_starting_worker_follow_those_of_its_job() {
+        use PlaceKind::{Event, Write};
+        let mut sweep = sweep_of(FaultKind::Crash, &[Write, Write, Write, Event], false);
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 4, 1, 2]);
     }
 
     #[test]
@@ -287,11 +315,11 @@ mod tests {
             aims(FaultKind::Outage),
             [
                 (2, Idle),
+                (2, Idle),
                 (2, InFlight),
                 (2, NextWait),
                 (3, After),
                 (4, InFlight),
-                (2, Idle),
                 (2, NextWait)
             ]
         );
