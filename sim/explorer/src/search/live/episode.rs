@@ -152,7 +152,7 @@ pub(super) struct Deployment {
     evidence: Evidence,
     pub(super) doubts: Doubts,
     /// Whether a write may have recovered a job only because the heartbeat of its worker was late. See
-    /// [`Episode::must_yield`].
+    /// [`Waiting::must_yield`].
     pub(super) has_doubtful_recovery: bool,
     pub(super) stall: Option<Stall>,
 }
@@ -388,9 +388,12 @@ impl<'a> Episode<'a> {
                 Some(choice) if busy_steps < patience => {
                     // Workers that never sleep would keep a yielding step waiting forever.
                     let may_yield = !self.deployment.is_busy && !yielding.contains(&choice);
-                    if self.must_yield(choice, may_yield) {
-                        yielding.push(choice);
-                        continue;
+                    if let Some(step) = self.step_of_recovery(choice) {
+                        if may_yield && self.waiting.must_yield(step) {
+                            yielding.push(choice);
+                            continue;
+                        }
+                        self.note_step_of_recovery(step);
                     }
                     yielding.retain(|other| *other != choice);
                     busy_steps += 1;
@@ -556,27 +559,25 @@ impl<'a> Episode<'a> {
         self.global.local_step(process, is_hold)
     }
 
-    fn is_another_active(&self, process: usize) -> bool {
-        let mut others = (0..self.global.state.processes.len()).filter(|other| *other != process);
-        others.any(|other| self.global.is_active(other))
-    }
-
     /// Applies a step of a worker. If the episode allows preemptions and another process is ready
     /// to run, then with a probability of 3 in 10 the statement is paused at a random point in its
     /// execution. In an episode that [interrupts writes](Plan::interrupts_writes), that probability
     /// is 1 for a write.
     fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
-        let rival = self
-            .workers()
-            .find(|other| *other != process && self.global.is_active(*other));
+        let is_other = |other: &usize| *other != process && self.global.is_active(*other);
+        let active = Vec::from_iter((0..self.global.state.processes.len()).filter(is_other));
+        let is_possible = self.plan.is_disorderly
+            && self.bounds.preemptions > 0
+            && self.global.state.processes[process].phase == Phase::Running
+            && !active.is_empty();
+        if !is_possible {
+            return self.apply(choice);
+        }
+        let rival = active.into_iter().find(|other| self.is_worker(*other));
         let rival = rival.filter(|_| {
             self.plan.interrupts_writes && places::kind(self.global, choice) == PlaceKind::Write
         });
-        let may_preempt = self.plan.is_disorderly
-            && self.bounds.preemptions > 0
-            && self.global.state.processes[process].phase == Phase::Running
-            && self.is_another_active(process)
-            && (rival.is_some() || self.sampler.chance(3, 10));
+        let may_preempt = rival.is_some() || self.sampler.chance(3, 10);
         let mut limit = PREEMPTION_POINT_MAX;
         while let Some(run) = choice.as_run().filter(|_| may_preempt && limit > 0) {
             let point = 1 + self.sampler.below(limit);

@@ -111,8 +111,7 @@ pub(super) struct Waiting {
     settling_from: Option<(usize, u64)>,
     /// Whether the last timers have fired late because the workers had made no progress.
     is_late: bool,
-    /// The digest and the effect of each statement since the last progress, as far as
-    /// [`Episode::must_yield`] has recorded them.
+    /// The [steps of a recovery](Episode::step_of_recovery) since the last progress.
     routine: BTreeSet<(u64, PlaceKind)>,
     events: u32,
     /// The highest number of times that any event of this episode has been reported. A value above
@@ -225,6 +224,15 @@ impl Waiting {
             self.has_new_writer |= is_new;
             self.has_periodic_write |= !is_new;
         }
+    }
+
+    /// Returns whether a [step of a recovery](Episode::step_of_recovery) must let the other steps go first.
+    ///
+    /// Late timers make every heartbeat look expired. A queue could then take a job back from a worker
+    /// that is alive, which would hide that a fault has left the job stuck. So after late timers, a
+    /// statement with a new effect waits for the routine ones, which include the heartbeats.
+    pub(super) fn must_yield(&self, step: (u64, PlaceKind)) -> bool {
+        self.is_late && !self.routine.contains(&step)
     }
 
     /// Records that a job is about to be added.
@@ -377,35 +385,29 @@ impl Episode<'_> {
         Ok(None)
     }
 
-    /// Returns whether the step `choice` must let the other enabled steps go first. If `may_yield` is
-    /// false, the step is only recorded.
-    ///
-    /// Late timers make every heartbeat look expired. A queue could then take a job back from a worker
-    /// that is alive, which would hide that a fault has left the job stuck. So after late timers, a
-    /// statement with a new effect waits for the routine ones, which include the heartbeats. That is
-    /// not enough if a worker has a backlog of missed polls, so a new write then counts as doubtful.
-    pub(super) fn must_yield(&mut self, choice: Choice, may_yield: bool) -> bool {
+    /// Returns the digest and the effect of the step `choice`, if it is a statement or an event, and a
+    /// job is waiting to be recovered after a fault.
+    pub(super) fn step_of_recovery(&mut self, choice: Choice) -> Option<(u64, PlaceKind)> {
         let awaits_recovery = self.waiting.unmet.is_some()
             && self.tally.strike == Strike::Hit
             && self
                 .plan
                 .fault
                 .is_some_and(|fault| !fault.injection.is_delay());
-        if awaits_recovery && let Some(site) = places::site(self.global, choice) {
-            let step = (site, places::kind(self.global, choice));
-            if self.waiting.is_late && !self.waiting.routine.contains(&step) {
-                if may_yield {
-                    return true;
-                }
-                self.deployment.has_doubtful_recovery |= step.1 == PlaceKind::Write
-                    && self.waiting.has_periodic_write
-                    && !self.deployment.doubts.workers.is_empty()
-                    && self.outage.is_none()
-                    && self.has_backlog();
-            }
-            self.waiting.routine.insert(step);
-        }
-        false
+        let site = awaits_recovery.then(|| places::site(self.global, choice))??;
+        Some((site, places::kind(self.global, choice)))
+    }
+
+    /// Records that a [step of a recovery](Self::step_of_recovery) is taken. To [yield](Waiting::must_yield)
+    /// is not enough if a worker has a backlog of missed polls, so a new write then counts as doubtful.
+    pub(super) fn note_step_of_recovery(&mut self, step: (u64, PlaceKind)) {
+        self.deployment.has_doubtful_recovery |= self.waiting.must_yield(step)
+            && step.1 == PlaceKind::Write
+            && self.waiting.has_periodic_write
+            && !self.deployment.doubts.workers.is_empty()
+            && self.outage.is_none()
+            && self.has_backlog();
+        self.waiting.routine.insert(step);
     }
 
     /// Decides whether the episode is over, and returns its outcome if so. `target` is the time of
