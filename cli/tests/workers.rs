@@ -82,6 +82,17 @@ fn a_finding_shows_the_write_that_came_too_late() {
 }
 
 #[test]
+fn a_poll_after_the_claim_does_not_hide_the_stale_read() {
+    let poll = "SELECT n FROM counter WHERE due IS NULL";
+    let worker = shell_command(&format!(
+        "{poll}; poll 3000; UPDATE counter SET due = now() WHERE n = :last; {poll}; \
+         sleep 1; report job 1 handled; again"
+    ));
+    let found = check(&["--at-most-once=job * handled"], &worker);
+    assert_reports(&found, 1, &["Check then act"]);
+}
+
+#[test]
 fn a_lease_of_hours_is_not_a_lost_job() {
     let (code, text) = check(
         &["--faults=delay,crash", "--budget=4000"],

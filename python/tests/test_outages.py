@@ -44,6 +44,9 @@ def test_a_violation(tmp_path, fault, trait, expected):
     status, report = sweep(tmp_path, fault, trait)
     assert status == 1, report
     assert expected in report
+    assert ("and ends within a second" in report) == (fault == "shutdown"), report
+    # The other worker is made to crash only in order to test the stalled one.
+    assert "crashed in step" not in report
 
 
 @pytest.mark.parametrize(

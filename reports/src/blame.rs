@@ -481,6 +481,25 @@ pub fn distinct_place(place: &StackFrame, stacks: &BTreeMap<usize, CallStack>) -
     in_package.map_or_else(|| short_place(place), str::to_owned)
 }
 
+/// Returns the innermost call of `stack` that is not in a mere wrapper of the driver. A wrapper does not
+/// name the table of the statement, and another of the `stacks` reaches its line from another caller.
+pub(crate) fn distinct_call<'a>(
+    stack: &'a [StackFrame],
+    stacks: &BTreeMap<usize, CallStack>,
+) -> Option<&'a StackFrame> {
+    let is_same = |a: &StackFrame, b: &StackFrame| (&a.path, a.line) == (&b.path, b.line);
+    let [own, caller, ..] = stack else {
+        return stack.first();
+    };
+    let is_shared = stacks.values().any(|other| match &other[..] {
+        [first, second, ..] => is_same(first, own) && !is_same(second, caller),
+        _ => false,
+    });
+    let is_wrapper =
+        is_shared && own.mention == Mention::Nothing && own.library.is_none() && own.orm.is_none();
+    Some(if is_wrapper { caller } else { own })
+}
+
 /// Returns the file and line of [`StackFrame::library`], without the name of the function.
 pub(crate) fn library_line(place: &StackFrame) -> Option<&str> {
     place.library.as_ref()?.split(", in ").next()
@@ -506,6 +525,24 @@ mod tests {
         let published = place("/cargo/src/index/queue-1.2.0/src/job.rs");
         assert_eq!(short_place(&published), "queue-1.2.0/src/job.rs:7");
         assert_eq!(short_place(&place("src/main.rs")), "src/main.rs:7");
+    }
+
+    #[test]
+    fn a_wrapper_of_the_driver_gives_way_to_its_caller() {
+        let line = |mention, callers: &[u32]| {
+            let wrapper = StackFrame {
+                mention,
+                ..frame("db.py", 1, None)
+            };
+            let stacks = callers
+                .iter()
+                .map(|line| vec![wrapper.clone(), frame("queue.py", *line, None)]);
+            let stacks = BTreeMap::from_iter(stacks.enumerate());
+            distinct_call(&stacks[&0], &stacks).unwrap().line
+        };
+        assert_eq!(line(Mention::Nothing, &[7, 9]), 7);
+        assert_eq!(line(Mention::Nothing, &[7, 7]), 1);
+        assert_eq!(line(Mention::Statement, &[7, 9]), 1);
     }
 
     #[test]

@@ -255,6 +255,7 @@ impl<'a> Episodes<'a> {
         let needs = self
             .finished
             .iter()
+            .filter(|series| !live::is_decisive(&series.attempt))
             .filter_map(|series| Some((series.needed?, series.share)));
         let sufficient = budget
             .steps()
@@ -268,7 +269,8 @@ impl<'a> Episodes<'a> {
             found.notes.extend(deadlines);
         }
         if let Some((found, steps)) = attempt.found_mut().zip(sufficient)
-            && found.verdict.is_clean_sample()
+            && (found.verdict.is_clean_sample()
+                || (self.case.has_contract() && found.verdict.violation().is_some()))
         {
             let note = Note::coverage(
                 "the budget was too small for a fault at every point; to reach all, ",

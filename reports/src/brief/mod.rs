@@ -27,7 +27,8 @@ use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementK
 use rowlock_model::verdict::Violation;
 
 use crate::blame::{
-    BlameView, distinct_place, is_script_step, library_line, needs_history, short_answers,
+    BlameView, distinct_call, distinct_place, is_script_step, library_line, needs_history,
+    short_answers,
 };
 use crate::excerpt::Excerpt;
 use crate::explain::{Explanation, OldSnapshot, is_of_workers, is_same_version, process};
@@ -484,7 +485,7 @@ fn locations(
 ) -> BTreeMap<usize, String> {
     let located = shown
         .iter()
-        .filter_map(|&at| Some((at, frames[at].stack.first()?)));
+        .filter_map(|&at| Some((at, distinct_call(&frames[at].stack, &violation.stacks)?)));
     let location = |(at, call): (usize, &StackFrame)| {
         let text = distinct_place(call, &violation.stacks);
         // The heading of the report already names the scenario file, so a path that is too long is
@@ -612,7 +613,8 @@ impl<'a> Listing<'a> {
             let lines = starts.zip(lines);
             return Vec::from_iter(lines.map(|(start, text)| start + &paint(palette.warn, &text)));
         }
-        let actor = truncate(&frame.actor, ACTOR_MAX_WIDTH);
+        // The end of a label has the number that distinguishes the copies of a program.
+        let actor = truncate_start(&frame.actor, ACTOR_MAX_WIDTH);
         let gap = padding(&actor, self.actor_width);
         let start = format!("{start}{}{gap}", paint(palette.strong, &actor));
         let starts = std::iter::once(start).chain(std::iter::repeat(" ".repeat(indent)));

@@ -1,6 +1,7 @@
 //! Explains a violation by the reads that missed a write of another process.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
@@ -503,7 +504,9 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
             .iter()
             .filter(|write| write.chain == overwrite.chain);
         let is_job = party(versions.next()?.step) == ENQUEUE;
-        let missed = versions.rfind(|write| write.step < overwrite.step)?;
+        // The other worker may have finished the job since, but its claim is the write that matters.
+        let missed =
+            versions.rfind(|write| write.step < overwrite.step && precedes_effect(write.step))?;
         let read = log.reads.iter().rfind(|read| {
             read.step <= overwrite.step
                 && party(read.step) == party(overwrite.step)
@@ -511,9 +514,8 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
                 && log.sees(read, missed) == Some(false)
                 && (read.transaction == overwrite.transaction || log.is_query(read.step))
         })?;
-        let is_race = party(missed.step) != party(overwrite.step)
-            && precedes_effect(missed.step)
-            && precedes_effect(overwrite.step);
+        let is_race =
+            party(missed.step) != party(overwrite.step) && precedes_effect(overwrite.step);
         (is_job && is_race).then_some([
             Link::Missed((read.step, read.transaction), missed),
             Link::Overwrote(missed, overwrite),
@@ -796,10 +798,15 @@ impl<'a> Search<'a, '_> {
     /// request locks a row, reads it and updates it, and only then does a second request update the
     /// row.
     fn has_written_first(&self, read: usize, write: &Write<'_>) -> bool {
-        self.log.writes.iter().any(|earlier| {
-            earlier.chain == write.chain
-                && (read..write.step).contains(&earlier.step)
-                && self.party(earlier.step) == self.party(read)
+        self.has_written_row(read..write.step, write)
+    }
+
+    /// Returns whether the party of the first of `steps` has written the row of `write` in one of them.
+    fn has_written_row(&self, steps: Range<usize>, write: &Write<'_>) -> bool {
+        self.log.writes.iter().any(|made| {
+            made.chain == write.chain
+                && steps.contains(&made.step)
+                && self.party(made.step) == self.party(steps.start)
         })
     }
 
@@ -899,7 +906,8 @@ impl<'a> Search<'a, '_> {
 
     /// Returns whether the reader learned of `write` after all, before the step `effect`. That is
     /// so if a query between `read` and that step saw the write, and either has the same SQL as
-    /// `read` or returns a changed column.
+    /// `read` or returns a changed column. A poll that finds nothing after the reader's own claim of the
+    /// row does not count, since it would find nothing without `write` too.
     fn is_read_again(&self, read: &Read<'_>, write: &Write<'_>, effect: usize) -> bool {
         let log = self.log;
         let sql = |step| log.statement(step).map(|statement| &statement.sql);
@@ -912,6 +920,10 @@ impl<'a> Search<'a, '_> {
             }
             _ => false,
         };
+        let follows_claim = |step: usize| {
+            matches!(&log.events[step].outcome, Some(Outcome::Done(result)) if result.rows.is_empty())
+                && self.has_written_row(read.step..step, write)
+        };
         log.reads.iter().any(|again| {
             (read.step + 1..start_of(log.events, effect)).contains(&again.step)
                 && self.party(again.step) == self.party(read.step)
@@ -921,6 +933,7 @@ impl<'a> Search<'a, '_> {
                     .iter()
                     .all(|other_write| other_write.step != again.step)
                 && (sql(again.step) == sql(read.step) || returns_change(again.step))
+                && !follows_claim(again.step)
         })
     }
 

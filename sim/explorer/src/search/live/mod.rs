@@ -124,11 +124,6 @@ impl Explorer {
         })?;
         if let Some(violation) = found.verdict.violation_mut() {
             story::highlight(violation, &key_steps);
-            // The replays that explain the run need the end condition as its property.
-            if let Some(stall) = key_steps.stall {
-                violation.property = Property::Stalled;
-                violation.detail = format!("{stall}; {}", violation.detail);
-            }
         }
         found.scope.has_programs = true;
         found.scope.has_virtual_time = true;

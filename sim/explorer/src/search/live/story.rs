@@ -3,8 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_model::Outcome;
-use rowlock_model::cause::Fact;
+use rowlock_model::cause::{Cause, Fact};
 use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::fault::FaultKind;
 use rowlock_model::live::{ENQUEUE, rough_duration_text};
@@ -13,10 +12,11 @@ use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
+use rowlock_model::{Outcome, Property};
 
 use super::doubts::Doubt;
 use super::episode::InjectedFault;
-use super::plan::{Injection, SECOND};
+use super::plan::{Injection, Moment, SECOND};
 use super::{Failure, Series};
 use crate::recorder::start_of;
 use crate::state::global::GlobalState;
@@ -25,9 +25,9 @@ use crate::state::global::GlobalState;
 pub(super) const NOTABLE_LATENESS: i64 = 5 * SECOND;
 
 /// How many reported events and writes a report shows from the end of a run (`LAST_STEPS`), and
-/// from the worker that suffered the fault just before that fault (`STEPS_BEFORE_FAULT`).
+/// from the worker that suffered the fault on each side of that fault (`STEPS_AROUND_FAULT`).
 const LAST_STEPS: usize = 3;
-const STEPS_BEFORE_FAULT: usize = 2;
+const STEPS_AROUND_FAULT: usize = 2;
 
 /// The notes on a counterexample, and the steps that they are about.
 pub(super) struct Story {
@@ -44,8 +44,8 @@ pub(super) struct KeySteps {
     /// around its fault. They are shown if the steps that handled the affected job are not known,
     /// as when the setup has added the jobs.
     recent: Vec<usize>,
-    /// The sentence that names the stalled worker, if there is one.
-    pub(super) stall: Option<String>,
+    /// The label of the stalled worker, if there is one, and the fault that has stalled it.
+    stall: Option<(String, &'static str)>,
 }
 
 pub(super) fn duration(micros: i64) -> String {
@@ -61,7 +61,12 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
     let length = duration(micros);
     // Reports count steps from 1.
     let step = injected.step + 1;
-    match (injected.fault.injection, injected.after.map(|at| at + 1)) {
+    let after = injected.after.map(|at| at + 1);
+    let in_flight = after.filter(|_| injected.fault.injection.moment() == Some(Moment::InFlight));
+    let moment = in_flight.map_or(format!("step {step}"), |sent| {
+        format!("step {step}, before the reply to step {sent} has arrived")
+    });
+    match (injected.fault.injection, after) {
         (Injection::Pause | Injection::SlowReply, _) if is_brief => {
             format!("`{label}` is held up for a moment")
         }
@@ -75,12 +80,19 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
             format!("`{label}` waits {length} for the reply to step {sent}")
         }
         (Injection::Outage(_, form), _) if form.is_total => {
-            format!("the database is down for {length} from step {step}")
+            format!("the database is down for {length} from {moment}")
         }
         (Injection::Outage(..), _) => {
-            format!("`{label}` cannot reach the database for {length} from step {step}")
+            format!("`{label}` cannot reach the database for {length} from {moment}")
         }
-        (Injection::Shutdown(_), _) => format!("`{label}` gets SIGTERM in step {step}"),
+        (Injection::Shutdown(_), _) => {
+            let end = match until {
+                None => String::new(),
+                Some(_) if micros < SECOND => ", and ends within a second".to_owned(),
+                Some(_) => format!(", and ends {length} later"),
+            };
+            format!("`{label}` gets SIGTERM in {moment}{end}")
+        }
         (Injection::Drop(_) | Injection::Kill, _) => {
             format!("`{label}` loses a connection in step {step}")
         }
@@ -121,6 +133,11 @@ fn is_action_of(event: &Event, process: usize) -> bool {
         )
 }
 
+/// Returns whether a step completes a statement such as `UPDATE`, even one that matches no row.
+fn is_write(event: &Event) -> bool {
+    matches!(&event.outcome, Some(Outcome::Done(result)) if Verb::of_tag(&result.tag).is_write())
+}
+
 /// Returns whether a step does work on a job: it reports an event, calls a service, or changes
 /// rows. `commits` says whether the step has committed changes. In that case a query that returns
 /// rows counts too, because it may have changed them in a function or a subquery.
@@ -128,8 +145,7 @@ fn is_work(event: &Event, commits: bool) -> bool {
     match (event.action(), &event.outcome) {
         (Some(action), _) => action.is_effect(),
         (None, Some(Outcome::Done(result))) if event.statement.is_some() => {
-            let is_write = Verb::of_tag(&result.tag).is_write() && result.affected > 0;
-            is_write || (commits && !result.rows.is_empty())
+            (is_write(event) && result.affected > 0) || (commits && !result.rows.is_empty())
         }
         (None, _) => false,
     }
@@ -157,13 +173,16 @@ pub(super) fn tell(
     let mut text = format!("found in episode {episode} of series {}; ", series.number);
     if let Some((last, earlier)) = injected_faults.split_last() {
         let mut injected = last.clone();
-        let (before, later) = events.split_at(injected.step.min(events.len()));
+        let before = &events[..injected.step.min(events.len())];
         let is_own = |at: &usize| is_action_of(&events[*at], injected.process);
         let work = (0..before.len()).rev().filter(is_own).filter(is_work);
-        steps.extend(work.take(STEPS_BEFORE_FAULT));
-        let next = later.iter().position(|e| is_action_of(e, injected.process));
-        let is_pause = injected.fault.injection == Injection::Pause;
-        steps.extend(next.filter(|_| is_pause).map(|at| before.len() + at));
+        steps.extend(work.take(STEPS_AROUND_FAULT));
+        if injected.fault.injection.is_delay() {
+            // A write that matches no row often shows that the worker has lost its claim meanwhile.
+            let later = (before.len()..events.len()).filter(is_own);
+            let attempts = later.filter(|at| is_work(at) || is_write(&events[*at]));
+            steps.extend(attempts.take(STEPS_AROUND_FAULT));
+        }
         let previous = before
             .iter()
             .rposition(|e| is_action_of(e, injected.process));
@@ -189,10 +208,7 @@ pub(super) fn tell(
     if lateness >= NOTABLE_LATENESS {
         text += &format!(", and timers fire up to {} late", duration(lateness));
     }
-    let has_delay = injected_faults
-        .last()
-        .is_some_and(|last| last.fault.injection.is_delay());
-    notes.push(if has_delay || lateness >= NOTABLE_LATENESS {
+    notes.push(if failure.fault() == Some(FaultKind::Delay) {
         Note::hint(text + "; ").setting(Setting::MaxDelay, " limits such delays")
     } else {
         Note::hint(text)
@@ -232,7 +248,7 @@ pub(super) fn tell(
             )
         }));
         let fault = failure.fault().map_or("a fault", FaultKind::with_article);
-        format!("{label} takes no job after {fault}")
+        (label.to_string(), fault)
     });
     if let Some(last) = injected_faults.last() {
         let worker = failure.stall().map_or(last.process, |stall| stall.worker);
@@ -272,7 +288,7 @@ pub(super) fn tell(
 
 /// Adds `steps` to the events that the report of a counterexample shows. It also removes the clock
 /// advances from those events and from the faults in the cause, since a worker's polls are
-/// separated by many irrelevant ones.
+/// separated by many irrelevant ones. If a worker has stalled, the violation is restated as that.
 pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let events = &violation.schedule.events;
     let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
@@ -297,4 +313,14 @@ pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let routes = Vec::from_iter(relevant.iter().copied().filter(is_route));
     relevant.extend(routes.into_iter().map(|at| start_of(events, at)));
     violation.relevant_events = relevant.into_iter().collect();
+    // The replays that explain the run have needed the end condition as its property.
+    if let Some((worker, fault)) = &steps.stall {
+        violation.property = Property::Stalled;
+        violation.detail = format!("{worker} takes no job after {fault}; {}", violation.detail);
+        // The last job and the crashes of the other workers only serve to test this one.
+        violation.output.retain(|(label, _)| label == worker);
+        if let Some(trace) = &mut violation.trace {
+            trace.cause = Cause::default();
+        }
+    }
 }
