@@ -56,6 +56,21 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
     assert "Check then act: claim-" in rowlock.assert_violated("once").report
 
 
+def test_workers_whose_polls_are_apart_race_without_a_fault(rowlock):
+    def claim(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            time.sleep(connection.execute("SELECT nextval('starts')").fetchone()[0] / 2)
+            while True:
+                if job := connection.execute("SELECT id FROM job").fetchone():
+                    connection.execute("DELETE FROM job WHERE id = %s", job)
+                    report(f"job {job[0]} handled")
+                time.sleep(1)
+
+    rowlock.setup(f"{SCHEMA}; CREATE SEQUENCE starts").process(claim, count=2).faults("none")
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled").budget(5000)
+    rowlock.assert_violated("only a fault repeats a job")
+
+
 def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
     def guarded(url):
         connection = psycopg.connect(url, autocommit=True)

@@ -220,7 +220,7 @@ pub(super) struct Episode<'a> {
     /// can make any program time out, so the rest of such a run is not checked.
     has_timed_out: bool,
     /// The worker that runs alone until it has to wait. See [`Wakener::SamePlace`] and
-    /// [`Plan::interrupts_writes`].
+    /// [`Plan::is_race`].
     favored: Option<usize>,
     /// The number of jobs that earlier episodes have added.
     earlier_jobs: u32,
@@ -561,7 +561,7 @@ impl<'a> Episode<'a> {
 
     /// Applies a step of a worker. If the episode allows preemptions and another process is ready
     /// to run, then with a probability of 3 in 10 the statement is paused at a random point in its
-    /// execution. In an episode that [interrupts writes](Plan::interrupts_writes), that probability
+    /// execution. In an episode that is a [race](Plan::is_race), that probability
     /// is 1 for a write.
     fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
         let is_other = |other: &usize| *other != process && self.global.is_active(*other);
@@ -574,9 +574,8 @@ impl<'a> Episode<'a> {
             return self.apply(choice);
         }
         let rival = active.into_iter().find(|other| self.is_worker(*other));
-        let rival = rival.filter(|_| {
-            self.plan.interrupts_writes && places::kind(self.global, choice) == PlaceKind::Write
-        });
+        let rival = rival
+            .filter(|_| self.plan.is_race && places::kind(self.global, choice) == PlaceKind::Write);
         let may_preempt = rival.is_some() || self.sampler.chance(3, 10);
         let mut limit = PREEMPTION_POINT_MAX;
         while let Some(run) = choice.as_run().filter(|_| may_preempt && limit > 0) {

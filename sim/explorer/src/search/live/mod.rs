@@ -478,7 +478,7 @@ impl<'a> SeriesRun<'a> {
         for _ in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
             let plan = Plan {
                 is_disorderly: true,
-                interrupts_writes: true,
+                is_race: true,
                 gathering: 2 * SECOND,
                 settling: 0,
                 ..Plan::orderly(sampler, 1, None)
@@ -543,7 +543,7 @@ impl<'a> SeriesRun<'a> {
         let moment = plan.fault.and_then(|fault| fault.injection.moment());
         if self.plans.is_empty()
             || producer.is_none()
-            || exceeds_bounds
+            || (exceeds_bounds && !plan.is_race)
             || moment == Some(Moment::Starting)
         {
             self.test_workers_alone()?;
@@ -858,7 +858,7 @@ fn simpler_runs(plans: &[Plan], fault: Option<plan::Fault>, settling: i64) -> Ve
     let mut runs = Vec::new();
     let orderly = Plan {
         is_disorderly: false,
-        interrupts_writes: false,
+        is_race: false,
         arrivals: Vec::from_iter(last.arrivals.first().map(|_| Arrival::After(0))),
         fault: fault.map(|fault| plan::Fault { passes: 0, ..fault }),
         ..alone.clone()

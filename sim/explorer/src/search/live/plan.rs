@@ -221,9 +221,10 @@ pub(super) struct Plan {
     /// Whether statements may be paused in the middle of their execution, and replies may be held
     /// back so that a worker gets other replies or notifications first.
     pub(super) is_disorderly: bool,
-    /// Whether a write is paused in mid-execution whenever another worker can run meanwhile. That
+    /// Whether the episode looks for a double claim. Idle workers then wake up together even if no
+    /// delay is allowed, and a write is paused in mid-execution whenever another worker can run. That
     /// worker can then take the same job if a claim in a single statement lacks its lock.
-    pub(super) interrupts_writes: bool,
+    pub(super) is_race: bool,
     /// For how long a timer may be postponed so that it fires together with the timer of another
     /// worker, in microseconds. Workers that wake at the same time compete for the same job.
     pub(super) gathering: i64,
@@ -281,7 +282,7 @@ impl Plan {
             is_punctual: false,
             awaits_repetition: false,
             awaits_listeners: false,
-            interrupts_writes: false,
+            is_race: false,
             settling_steps: None,
             solo: None,
         }
@@ -338,7 +339,7 @@ impl Plan {
             is_punctual: false,
             awaits_repetition: false,
             awaits_listeners: false,
-            interrupts_writes: false,
+            is_race: false,
             settling_steps: None,
             solo: None,
         }

@@ -524,6 +524,9 @@ impl Episode<'_> {
             LEAST_LATENESS
         } else if self.delay.is_none() && (awaits_job || awaits_repetition) {
             self.allowed_lateness().max(HOUR)
+        } else if self.plan.is_race && !self.waiting.is_handling {
+            // Idle workers can poll at the same moment without any fault, however their polls are spaced now.
+            self.allowed_lateness().max(self.plan.gathering)
         } else {
             self.allowed_lateness()
         }
