@@ -244,13 +244,20 @@ impl Deployment {
         }
     }
 
-    /// Postpones the start of one worker until near the end of the pause `fault`, and returns the
+    /// Postpones the start of one worker until near the end of the pause of `plan`, and returns the
     /// new time. The first instance of the program that is to be paused starts as usual.
-    fn postpone_rival(&mut self, global: &GlobalState, fault: Fault) -> Option<i64> {
+    fn postpone_rival(&mut self, global: &GlobalState, plan: &Plan) -> Option<i64> {
+        let fault = plan.fault.filter(|fault| fault.has_late_rival)?;
+        // A worker that keeps running may take a job over only in its periodic maintenance.
+        let lead = if plan.runs_once {
+            SETTLING.min(fault.length / 4)
+        } else {
+            fault.length / 4
+        };
         let mut actors = global.config.actors.iter();
         let paused = actors.position(|actor| actor.trie == fault.place.program)?;
         let (_, due) = self.starts.iter_mut().rfind(|(at, _)| **at != paused)?;
-        *due = global.db.now_micros() + fault.length - SETTLING.min(fault.length / 4);
+        *due = global.db.now_micros() + fault.length - lead;
         Some(*due)
     }
 
@@ -301,9 +308,9 @@ impl<'a> Episode<'a> {
             global.config.excused_jobs = u32::MAX;
         }
         tally.strike = Strike::Unreached;
-        let with_rival = plan.fault.filter(|fault| fault.has_late_rival);
+
         Episode {
-            late_start: with_rival.and_then(|fault| deployment.postpone_rival(global, fault)),
+            late_start: deployment.postpone_rival(global, plan),
             has_timed_out: false,
             favored: None,
             earlier_jobs: deployment.jobs,

@@ -300,6 +300,10 @@ impl Episode<'_> {
     pub(super) fn wait(&mut self, is_busy: bool) -> Result<Option<Outcome>, PathAbort> {
         let now = self.now();
         self.deployment.is_ready = true;
+        // The timers of a worker that has just started must not be as late as after a long quiet time.
+        if self.late_start.take_if(|due| *due <= now).is_some() && !self.plan.runs_once {
+            self.waiting.note_progress(now);
+        }
         if self.strike_while_waiting()? || self.begin_due_stage()? || self.crash_others()? {
             return Ok(None);
         }
@@ -349,11 +353,11 @@ impl Episode<'_> {
             is_busy,
             self.lateness_max(quiet_steps, is_long_quiet),
         );
-        let late_start = self.late_start.filter(|due| *due > now);
+
         let scheduled = [
             arrival,
             self.delay.map(|delay| delay.until),
-            late_start,
+            self.late_start,
             self.next_stage(),
             self.solo_deadline(),
         ];
