@@ -22,7 +22,9 @@ use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
-use super::statement::{is_row_query, locks_rows_of, missing_lock, quote, with_order};
+use super::statement::{
+    is_row_query, locks_rows_of, missing_lock, quote, with_locked_subqueries, with_order,
+};
 
 /// A read (`check`), and the later statement of the same process that relies on its result (`act`).
 /// A fix must protect the interval between them.
@@ -97,6 +99,7 @@ impl<'a> Deriver<'a> {
         } else {
             all.extend(lock(Self::lock));
             all.extend(lock(Self::lock_reread));
+            all.extend(lock(Self::lock_subqueries));
             all.push(index);
             all.extend(lock(Self::lock_parent));
             all.extend(lock(Self::lock_first_query));
@@ -332,6 +335,28 @@ impl<'a> Deriver<'a> {
 
     fn lock(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         span.has_stale_rows().then(|| self.lock_check(span))?
+    }
+
+    /// Adds `FOR UPDATE` to the subquery with which a statement picks the rows that it writes. When such
+    /// a statement has waited for a row, PostgreSQL evaluates only its outer condition again (PostgreSQL
+    /// manual, "Read Committed Isolation Level").
+    fn lock_subqueries(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let statement = &span.check.statement;
+        let table = &span.table.name;
+        let applies = self.case.database == Dialect::Postgres
+            && !span.is_phantom()
+            && statement
+                .writes()
+                .iter()
+                .any(|write| write.table.matches(table));
+        with_locked_subqueries(statement, table).filter(|_| applies)?;
+        let change = Change::SubqueryLock {
+            table: table.to_string(),
+        };
+        Some((
+            change,
+            self.edit(span.check, Action::LockSubqueries(Arc::clone(table))),
+        ))
     }
 
     /// Adds `FOR UPDATE` to the last query of the table before the write, if the process read the

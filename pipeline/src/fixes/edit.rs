@@ -9,7 +9,8 @@ use rowlock_reports::fixes::{Change, ChangedStatement, Sender};
 
 use super::lookup::Lookup;
 use super::statement::{
-    is_row_query, literal, missing_lock, pattern, with_lock, with_order, with_prologue,
+    is_row_query, literal, missing_lock, pattern, with_lock, with_locked_subqueries, with_order,
+    with_prologue,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +41,8 @@ pub(super) struct Edit {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     Lock,
+    /// Adds `FOR UPDATE` to the subqueries that pick rows of this table.
+    LockSubqueries(Arc<str>),
     BeginImmediate,
     /// Locks a parent row before the statement, with
     /// `SELECT 1 FROM table WHERE key = value FOR UPDATE`. The value is the one that the
@@ -102,6 +105,9 @@ impl Edit {
         };
         match &self.action {
             Action::Lock => rewrite.sql = Some(with_lock(statement, &missing_lock(statement)?)),
+            Action::LockSubqueries(table) => {
+                rewrite.sql = Some(with_locked_subqueries(statement, table)?)
+            }
             Action::BeginImmediate if self.begins => {}
             Action::BeginImmediate => rewrite.sql = Some("BEGIN IMMEDIATE".to_owned()),
             Action::LockParent {

@@ -3,6 +3,7 @@
 //! A mistake here cannot lead to a wrong fix being reported, because every edited statement is
 //! verified by running it in a new search.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rowlock_model::sql_text::{Statement, Token};
@@ -209,6 +210,34 @@ pub(super) fn with_lock(statement: &Statement<'_>, clause: &str) -> String {
     )
 }
 
+/// Returns the statement with `FOR UPDATE` in each subquery that picks some rows of `table` with
+/// `LIMIT` and does not lock them, as in `UPDATE job ... WHERE id = (SELECT id FROM job LIMIT 1)`.
+/// Returns `None` if there is no such subquery. One with a join is left alone, since the clause
+/// would lock the rows of the other tables too.
+pub(super) fn with_locked_subqueries(statement: &Statement<'_>, table: &str) -> Option<String> {
+    let end_of_subquery = |at: usize| {
+        let end = statement.clause_end(at, &[]);
+        let has = |keywords: &[&str]| statement.clause_end(at, keywords) < end;
+        let is_unlocked = statement.depth(at) > 0
+            && statement.is(at - 1, &["from"])
+            && !(at..statement.clause_end(at, &["where", "order", "limit"]))
+                .any(|next| statement.is_symbol(next, ','))
+            && has(&["limit"])
+            && !has(&["for", "join", "group", "union", "intersect", "except"]);
+        is_unlocked.then(|| statement.bytes(0..end).end)
+    };
+    let ends = BTreeSet::from_iter(
+        mentions(statement, table)
+            .into_iter()
+            .filter_map(end_of_subquery),
+    );
+    let mut sql = statement.source().to_owned();
+    for end in ends.iter().rev() {
+        sql.insert_str(*end, " FOR UPDATE");
+    }
+    (!ends.is_empty()).then_some(sql)
+}
+
 /// Returns the statement in a form that locks its rows in the order of `key`, a unique column of
 /// its table. Returns `None` if the statement locks no rows, or if it has a `LIMIT` or `OFFSET`,
 /// because another order would then select other rows.
@@ -280,6 +309,25 @@ fn with_ordered_subquery(statement: &Statement<'_>, key: &str) -> Option<String>
 mod tests {
     use super::super::lookup::Lookup;
     use super::*;
+
+    #[test]
+    fn only_a_subquery_that_picks_rows_without_a_lock_gets_one() {
+        let locked =
+            |sql| with_locked_subqueries(&Statement::parse(sql, Dialect::Postgres)?, "job");
+        assert_eq!(
+            locked("DELETE FROM job WHERE id IN (SELECT id FROM job LIMIT (1) -- next\n)").unwrap(),
+            "DELETE FROM job WHERE id IN (SELECT id FROM job LIMIT (1) FOR UPDATE -- next\n)"
+        );
+        for sql in [
+            "SELECT id FROM job LIMIT 1",
+            "DELETE FROM job WHERE id = (SELECT id FROM job, queue LIMIT 1)",
+            "DELETE FROM job WHERE id = (SELECT min(id) FROM job)",
+            "DELETE FROM job WHERE id = (SELECT id FROM job LIMIT 1 FOR SHARE)",
+            "DELETE FROM job WHERE id = (SELECT id FROM job JOIN queue USING (name) LIMIT 1)",
+        ] {
+            assert_eq!(locked(sql), None, "{sql}");
+        }
+    }
 
     #[test]
     fn qualified_names_and_placeholders_are_read_whole() {

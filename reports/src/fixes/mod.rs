@@ -117,6 +117,11 @@ pub enum Change {
         /// The locking clause, such as `FOR UPDATE`.
         clause: String,
     },
+    /// A write picks its rows in a subquery with `LIMIT`, and that subquery gets `FOR UPDATE`.
+    SubqueryLock {
+        /// The table that the subquery reads.
+        table: String,
+    },
     /// On MySQL or MariaDB, a query locks the range of an index that it searches, including the gaps
     /// between the rows. A gap also covers other values than the one that the query looks for, so
     /// transactions that work on different values can deadlock when they insert.

@@ -252,6 +252,7 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
             )
         }
         Change::ParentLock { .. } => spelling.lock_code(false).to_owned(),
+        Change::SubqueryLock { .. } => return None,
         Change::Order { column } => spelling
             .order
             .replace("COLUMN", column.trim_matches(['"', '`'])),

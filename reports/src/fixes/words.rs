@@ -38,7 +38,9 @@ impl Change {
     /// `add a unique index`.
     pub(super) fn summary(&self) -> String {
         match self {
-            Change::Lock { .. } => "lock the rows that are checked".to_owned(),
+            Change::Lock { .. } | Change::SubqueryLock { .. } => {
+                "lock the rows that are checked".to_owned()
+            }
             Change::RangeLock { .. } => "lock the range that is checked".to_owned(),
             Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
@@ -70,6 +72,9 @@ impl Fix {
         let mut text = match &self.change {
             Change::Lock { clause } | Change::RangeLock { clause } => {
                 format!("add {clause} to {place}")
+            }
+            Change::SubqueryLock { table } => {
+                format!("add FOR UPDATE after the LIMIT of each subquery of `{table}` in {place}")
             }
             Change::BeginImmediate { .. } if self.adds_transaction() => {
                 format!("send BEGIN IMMEDIATE before {place}")
