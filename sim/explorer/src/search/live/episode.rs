@@ -308,7 +308,6 @@ impl<'a> Episode<'a> {
             global.config.excused_jobs = u32::MAX;
         }
         tally.strike = Strike::Unreached;
-
         Episode {
             late_start: deployment.postpone_rival(global, plan),
             has_timed_out: false,

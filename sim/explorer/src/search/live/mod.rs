@@ -51,6 +51,7 @@ pub use self::profile::WorkerProfile;
 use self::solo::{Stall, shorter_outages};
 use self::story::{KeySteps, NOTABLE_LATENESS};
 use self::sweep::{Strike, Sweep};
+use self::waiting::allowed_lateness;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::LiveProgram;
@@ -475,11 +476,19 @@ impl<'a> SeriesRun<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<(), Halt> {
         let end = work::spent().saturating_add(steps);
-        for _ in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
+        for number in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
+            // Only a repeated job counts once timers were later than the bounds allow, so the first half
+            // of the episodes stays within them.
+            let is_strict = number < 2 * RANDOM_EPISODES && work::spent() < end - steps / 2;
+            let limit = if is_strict {
+                allowed_lateness(&self.run.bounds)
+            } else {
+                i64::MAX
+            };
             let plan = Plan {
                 is_disorderly: true,
                 is_race: true,
-                gathering: 2 * SECOND,
+                gathering: limit.min(2 * SECOND),
                 settling: 0,
                 ..Plan::orderly(sampler, 1, None)
             };

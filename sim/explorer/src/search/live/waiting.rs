@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::Bounds;
 use rowlock_model::{Property, work};
 
 use super::episode::{Episode, Outcome};
@@ -266,6 +267,11 @@ fn lateness(quiet: i64, silent_timers: u32) -> i64 {
     for_quiet.max(for_silence)
 }
 
+/// Returns by how many microseconds `bounds` allow a timer to fire late.
+pub(super) fn allowed_lateness(bounds: &Bounds) -> i64 {
+    max_delay(bounds).max(LEAST_LATENESS)
+}
+
 impl Episode<'_> {
     /// Evaluates the end conditions, which must be satisfied when all jobs are done, and records
     /// the first one that is not. That is no violation yet, because the workers may still finish
@@ -353,7 +359,6 @@ impl Episode<'_> {
             is_busy,
             self.lateness_max(quiet_steps, is_long_quiet),
         );
-
         let scheduled = [
             arrival,
             self.delay.map(|delay| delay.until),
@@ -376,7 +381,7 @@ impl Episode<'_> {
         let late = timer.map_or(0, |(first, _)| target - first);
         self.waiting.is_late = lateness(quiet, 0).min(late) > LEAST_LATENESS;
         self.deployment.lateness = self.deployment.lateness.max(late);
-        self.deployment.exceeds_bounds |= late > self.allowed_lateness();
+        self.deployment.exceeds_bounds |= late > allowed_lateness(self.bounds);
         if late > LEAST_LATENESS && self.waiting.is_handling {
             self.deployment.delayed_jobs = self.deployment.jobs;
         }
@@ -402,7 +407,7 @@ impl Episode<'_> {
         Some((site, places::kind(self.global, choice)))
     }
 
-    /// Records that a [step of a recovery](Self::step_of_recovery) is taken. To [yield](Waiting::must_yield)
+    /// Records that a [step of a recovery](Self::step_of_recovery) is taken. [Yielding](Waiting::must_yield)
     /// is not enough if a worker has a backlog of missed polls, so a new write then counts as doubtful.
     pub(super) fn note_step_of_recovery(&mut self, step: (u64, PlaceKind)) {
         self.deployment.has_doubtful_recovery |= self.waiting.must_yield(step)
@@ -527,17 +532,13 @@ impl Episode<'_> {
         {
             LEAST_LATENESS
         } else if self.delay.is_none() && (awaits_job || awaits_repetition) {
-            self.allowed_lateness().max(HOUR)
+            allowed_lateness(self.bounds).max(HOUR)
         } else if self.plan.is_race && !self.waiting.is_handling {
             // Idle workers can poll at the same moment without any fault, however their polls are spaced now.
-            self.allowed_lateness().max(self.plan.gathering)
+            allowed_lateness(self.bounds).max(self.plan.gathering)
         } else {
-            self.allowed_lateness()
+            allowed_lateness(self.bounds)
         }
-    }
-
-    fn allowed_lateness(&self) -> i64 {
-        max_delay(self.bounds).max(LEAST_LATENESS)
     }
 
     /// Returns two times: when the earliest timer of any worker is due, and the possibly later time
