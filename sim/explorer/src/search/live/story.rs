@@ -44,6 +44,8 @@ pub(super) struct KeySteps {
     /// around its fault. They are shown if the steps that handled the affected job are not known,
     /// as when the setup has added the jobs.
     recent: Vec<usize>,
+    /// Whether the faults of the run are outages. The sessions that they end are then not listed.
+    has_outage: bool,
     /// The label of the stalled worker, if there is one, and the fault that has stalled it.
     stall: Option<(String, &'static str)>,
 }
@@ -270,7 +272,10 @@ pub(super) fn tell(
                 .last_statements
                 .get(&worker)
                 .is_some_and(is_before_fault);
-            if is_silent || failure.is_lost_in_idle_outage() {
+            let has_struck_no_job = injected_faults
+                .iter()
+                .all(|injected| !injected.fault.injection.is_at_place());
+            if is_silent || has_struck_no_job {
                 let label = &global.config.actors[worker].name;
                 let last = last_statement(events, worker);
                 named.extend(last);
@@ -282,6 +287,7 @@ pub(super) fn tell(
         stall,
         named,
         recent: steps,
+        has_outage: failure.fault() == Some(FaultKind::Outage),
     };
     Story { notes, steps }
 }
@@ -291,7 +297,11 @@ pub(super) fn tell(
 /// separated by many irrelevant ones. If a worker has stalled, the violation is restated as that.
 pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let events = &violation.schedule.events;
-    let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
+    let is_omitted = |at: &usize| match events[*at].choice {
+        Choice::Advance(_) => true,
+        Choice::Kill(_) => steps.has_outage,
+        _ => false,
+    };
     let mut relevant = BTreeSet::from_iter(violation.relevant_events.iter().copied());
     let writes_job = |at: &usize| {
         let event = &events[*at];
@@ -303,10 +313,10 @@ pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     relevant.extend(&steps.named);
     if let Some(trace) = &mut violation.trace {
         let facts = &mut trace.cause.facts;
-        facts.retain(|fact| !matches!(fact, Fact::Fault(at) if is_advance(at)));
+        facts.retain(|fact| !matches!(fact, Fact::Fault(at) if is_omitted(at)));
         relevant.extend(facts.iter().flat_map(Fact::steps));
     }
-    relevant.retain(|at| *at < events.len() && !is_advance(at));
+    relevant.retain(|at| *at < events.len() && !is_omitted(at));
     // The step in which a pooler assigns a server connection shows only the result of a statement,
     // so the step that sent its SQL is added too.
     let is_route = |at: &usize| matches!(events[*at].choice, Choice::Route(..));
