@@ -12,6 +12,7 @@ use rowlock_model::{Dialect, Value};
 
 use crate::expr::{Environment, EvalError, Name, Path, is_word};
 use crate::source::{Problem, Text};
+pub(crate) use render::NARROW_TYPES;
 use render::Renderer;
 
 /// A statement with bindings, whose values are looked up at run time.

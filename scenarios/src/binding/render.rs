@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::sql_text::skip_quoted_or_comment;
+use rowlock_model::sql_text::{Statement, skip_quoted_or_comment};
 use rowlock_model::{Dialect, Value};
 
 use super::{Form, Site};
@@ -14,6 +14,14 @@ const TEXT_TYPES: [&str; 6] = ["text", "varchar", "bpchar", "name", "char", "voi
 /// The PostgreSQL types whose values are sent as `text` parameters with a cast. They may contain
 /// generated UUIDs, which a replay can replace only in parameters.
 const CAST_TYPES: [&str; 3] = ["uuid", "json", "jsonb"];
+
+/// The PostgreSQL types whose values are sent as parameters of a wider type, `int8` or `float8`.
+/// The server narrows such a value when it is stored, but not when it is passed to a function.
+pub(crate) const NARROW_TYPES: [&str; 3] = ["int2", "int4", "float4"];
+
+/// The keywords that can precede a parenthesis, and then look like the name of a function.
+const KEYWORDS_BEFORE_PARENTHESIS: &str = "all and any as coalesce else exists from greatest in join \
+    lateral least materialized not nullif on or select then using values when where";
 
 /// The other element types that an empty array is cast to. All are in `pg_catalog`.
 const ELEMENT_TYPES: [&str; 10] = [
@@ -78,7 +86,18 @@ impl<'a> Renderer<'a> {
                 let rest = self.source[self.at..].trim_start();
                 // An explicit cast takes the place of the known type.
                 let type_name = type_name.filter(|_| !rest.starts_with("::"));
-                let text = self.value((site.name.clone(), None), value, type_name);
+                let brackets = if matches!(value, Value::Array(_)) {
+                    "[]"
+                } else {
+                    ""
+                };
+                let mut text = self.value((site.name.clone(), None), value, type_name);
+                if let Some(name) = type_name.filter(|name| NARROW_TYPES.contains(name))
+                    && text.starts_with('$')
+                    && is_in_call(self.source, site.span.start)
+                {
+                    text += &format!("::{name}{brackets}");
+                }
                 if rest.starts_with('[') && text.contains(['\'', ':']) {
                     self.sql.push_str(&format!("({text})"));
                 } else {
@@ -143,6 +162,21 @@ impl<'a> Renderer<'a> {
     }
 }
 
+/// Returns whether a byte offset in a PostgreSQL statement is within the arguments of a function.
+fn is_in_call(source: &str, offset: usize) -> bool {
+    let is_keyword = |name: &str| {
+        KEYWORDS_BEFORE_PARENTHESIS
+            .split(' ')
+            .any(|word| word == name)
+    };
+    Statement::batch(source, Dialect::Postgres).any(|statement| {
+        statement.functions().any(|(name, first)| {
+            let arguments = statement.bytes(first..statement.clause_end(first, &[]));
+            !is_keyword(name) && !statement.is_symbol(first, ')') && arguments.contains(&offset)
+        })
+    })
+}
+
 /// Returns whether a PostgreSQL statement is a utility statement that cannot have parameters.
 fn is_utility(source: &str) -> bool {
     const WITH_PARAMETERS: [&str; 11] = [
@@ -186,4 +220,23 @@ fn array_literal(items: &[Value]) -> String {
     };
     let items: Vec<String> = items.iter().map(item).collect();
     quote(&format!("{{{}}}", items.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_in_call;
+
+    #[test]
+    fn only_the_arguments_of_a_function_are_in_a_call() {
+        for (sql, expected) in [
+            ("SELECT * FROM queue.claim('a', :n)", true),
+            ("CALL claim(id => coalesce(:n, 0) + 1)", true),
+            ("SELECT claim((:n), 1)", true),
+            ("SELECT now(), claim(1), :n", false),
+            ("INSERT INTO job (id) VALUES (:n)", false),
+            ("DELETE FROM job WHERE id IN (:n)", false),
+        ] {
+            assert_eq!(is_in_call(sql, sql.find(':').unwrap()), expected, "{sql}");
+        }
+    }
 }

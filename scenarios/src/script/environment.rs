@@ -7,6 +7,7 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value};
 
 use super::{ActionResult, CANCELLED_BY_CLIENT, FirstRowUse, Script, ScriptState};
+use crate::binding::NARROW_TYPES;
 use crate::expr::{Attribute, Environment, Name};
 
 /// The type of a string in the scenario file. As in SQL, the context determines what it becomes.
@@ -26,9 +27,10 @@ impl Datum {
     pub(super) fn new(value: Value, type_name: Option<Arc<str>>) -> Datum {
         // Dropping the type of other values keeps equivalent states equal.
         let is_ambiguous = matches!(value, Value::Text(_) | Value::Array(_));
+        let is_narrow = |name: &str| !value.is_null() && NARROW_TYPES.contains(&name);
         Datum {
+            type_name: type_name.filter(|name| is_ambiguous || is_narrow(name)),
             value,
-            type_name: type_name.filter(|_| is_ambiguous),
             ignores_rows: false,
         }
     }
@@ -246,6 +248,7 @@ impl Environment for Env<'_> {
 
     fn type_name(&self, name: &Name) -> Option<Arc<str>> {
         match (name, self.done) {
+            (Name::Index | Name::Round, _) => Some("int4".into()),
             (Name::Var(slot), _) => self.state.vars[*slot].type_name.clone(),
             (Name::Result(slot), _) => self.state.results[*slot].type_name.clone(),
             (Name::CurrentStep(attribute), Some((step, result))) => {
