@@ -9,7 +9,7 @@ use rowlock_model::DbError;
 use sqlparser::ast::DollarQuotedString;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Word};
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Whitespace, Word};
 
 /// Returns the byte offset at which a span starts, or 0 for an empty span.
 pub fn start_of(span: Span) -> usize {
@@ -76,7 +76,43 @@ pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, DbError> {
             value.truncate(crate::plan::qualified::truncate(value).len());
         }
     }
-    Ok(tokens)
+    Ok(join_continued_strings(tokens))
+}
+
+/// Joins the string constants that are separated only by whitespace with at least one newline
+/// (manual, "String Constants").
+fn join_continued_strings(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut joined: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    for next in tokens {
+        if let Token::SingleQuotedString(rest) = &next.token
+            && let Some(at) = end_of_previous_line(&joined)
+            // The continuation of `E'..'` has escapes too, which the tokenizer has not decoded.
+            && (matches!(joined[at].token, Token::SingleQuotedString(_)) || !rest.contains('\\'))
+            && let Token::SingleQuotedString(start) | Token::EscapedStringLiteral(start) = &mut joined[at].token
+        {
+            start.push_str(rest);
+            joined[at].span.end = next.span.end;
+            joined.truncate(at + 1);
+        } else {
+            joined.push(next);
+        }
+    }
+    joined
+}
+
+/// Returns the index of the last token other than whitespace and `--` comments, if a newline follows
+/// that token.
+fn end_of_previous_line(tokens: &[TokenWithSpan]) -> Option<usize> {
+    use Whitespace::{Newline, SingleLineComment, Space, Tab};
+    let mut has_newline = false;
+    for (at, token) in tokens.iter().enumerate().rev() {
+        match token.token {
+            Token::Whitespace(Space | Tab) => {}
+            Token::Whitespace(Newline | SingleLineComment { .. }) => has_newline = true,
+            _ => return has_newline.then_some(at),
+        }
+    }
+    None
 }
 
 fn lexical_error(text: &str, at: usize, message: &str) -> DbError {
