@@ -1,6 +1,6 @@
 //! Tests that `no race` allows for the random values of a server, and for nothing else.
 
-use rowlock_engine::database::Engine;
+use rowlock_engine::database::{Database as _, Engine, Request};
 use rowlock_explorer::{Explorer, Worker};
 use rowlock_model::verdict::Verdict;
 use rowlock_model::{Guarantee, Session as _};
@@ -61,6 +61,15 @@ fn random_values_of_postgres_hide_no_race_and_are_none() {
     ] {
         check(&Postgres::new(0), column, value);
     }
+}
+
+#[test]
+fn random_bytes_hide_no_race_and_are_none() {
+    let mut db = Postgres::new(0);
+    let session = db.connect(None);
+    db.submit(session, &Request::Batch("CREATE EXTENSION pgcrypto".into()));
+    db.terminate(session);
+    check(&db, "bytea", "gen_random_bytes(10)");
 }
 
 #[test]

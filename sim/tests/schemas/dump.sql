@@ -691,7 +691,7 @@ CREATE TABLE public.users (
     tags character varying[] DEFAULT '{}'::character varying[],
     meta jsonb DEFAULT '{}'::jsonb NOT NULL,
     created_at timestamp(6) without time zone DEFAULT CURRENT_TIMESTAMP NOT NULL,
-    token text DEFAULT encode(public.gen_random_bytes(8), 'hex'::text),
+    token text DEFAULT encode(public.digest('a'::text, 'sha1'::text), 'hex'::text),
     nick text COLLATE public.ci
 );
 

@@ -41,6 +41,16 @@ fn preemptible_name(function: HostFunction) -> Option<&'static str> {
     }
 }
 
+/// Returns the next 64 random bits of a session.
+fn draw_bits(store: &mut Store, session: SessionId) -> u64 {
+    store.draws.record_draw();
+    // The bits depend on how many UUIDs the session has generated.
+    if let Some(usage) = &mut store.usage {
+        usage.observe_identifiers();
+    }
+    random(session, 2 * store.next_random_index(session))
+}
+
 impl Exec<'_> {
     /// Calls a stateful function.
     pub(super) fn function(
@@ -135,16 +145,11 @@ impl Exec<'_> {
             F::CurrentSetting => self.current_setting(args),
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
-                self.store.draws.record_draw();
-                // The number depends on how many UUIDs the session has generated.
-                if let Some(usage) = &mut self.store.usage {
-                    usage.observe_identifiers();
-                }
-                let nth = self.store.next_random_index(self.session);
                 // Use 53 bits, the precision of a double.
-                let bits = random(self.session, 2 * nth) >> 11;
+                let bits = draw_bits(self.store, self.session) >> 11;
                 Ok(Value::Float(bits as f64 / (1_u64 << 53) as f64))
             }),
+            F::RandomBytes => self.random_bytes(int(args, 0)),
             F::RandomUuid => self.run.once_value(|| {
                 let nth = self.store.next_random_index(self.session);
                 let uuid = random_uuid(self.session, nth);
@@ -220,6 +225,7 @@ impl Exec<'_> {
             | F::CurrentSetting
             | F::SetConfig
             | F::Random
+            | F::RandomBytes
             | F::RandomUuid
             | F::TimeOrderedUuid
             | F::Version
@@ -234,6 +240,19 @@ impl Exec<'_> {
             | F::Catalog(_) => {}
         }
         Ok(())
+    }
+
+    /// Implements `gen_random_bytes`.
+    fn random_bytes(&mut self, count: i64) -> Result<Value, Stop> {
+        let Ok(count @ 1..=1024) = usize::try_from(count) else {
+            return Err(DbError::postgres("39000", "Length not in range").into());
+        };
+        self.run.once_value(|| {
+            let words = std::iter::repeat_with(|| draw_bits(self.store, self.session));
+            Ok(Value::Bytes(
+                words.flat_map(u64::to_be_bytes).take(count).collect(),
+            ))
+        })
     }
 
     /// Implements `pg_notify`, which treats NULL as an empty string.
@@ -575,7 +594,7 @@ impl Exec<'_> {
     }
 }
 
-fn unsupported(feature: &str) -> Stop {
+pub(super) fn unsupported(feature: &str) -> Stop {
     DbError::unsupported(feature, None).into()
 }
 

@@ -49,6 +49,10 @@ pub(super) fn of_extension(name: &str) -> Option<(&'static str, Vec<Candidate>)>
     let constant = |uuid| candidate(&[], Uuid, Implementation::ConstantUuid(uuid));
     let function = match name {
         "gen_random_uuid" => return Some(("pgcrypto", vec![random()])),
+        "gen_random_bytes" => {
+            let function = host(&[Int4], Bytea, HostFunction::RandomBytes);
+            return Some(("pgcrypto", vec![function]));
+        }
         "hstore" => {
             let result = Type::Carried(CatalogType::named(name)?);
             let overloads =
@@ -157,6 +161,9 @@ fn text_functions(name: &str) -> Vec<Candidate> {
         "hashtextextended" => vec![pure(&[Text, Int8], Int8, F::HashTextExtended)],
         "encode" => vec![pure(&[Bytea, Text], Text, F::Encode)],
         "decode" => vec![pure(&[Text, Text], Bytea, F::Decode)],
+        "get_byte" => vec![pure(&[Bytea, Int4], Int4, F::GetByte)],
+        "set_byte" => vec![pure(&[Bytea, Int4, Int4], Bytea, F::SetByte)],
+        "uuid_send" => vec![pure(&[Uuid], Bytea, F::UuidSend)],
         "convert_to" => vec![pure(&[Text, Name], Bytea, F::ConvertTo)],
         "jsonb_typeof" => vec![pure(&[Jsonb], Text, F::JsonTypeOf)],
         "json_typeof" => vec![pure(&[Json], Text, F::JsonTypeOf)],

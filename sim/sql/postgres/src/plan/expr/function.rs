@@ -147,6 +147,9 @@ pub enum Function {
     Decode,
     BytesConcat,
     ConvertTo,
+    GetByte,
+    SetByte,
+    UuidSend,
     /// `int4range(..)` and the other range constructors. Here and below, a range is identified by
     /// its element type.
     MakeRange(Type),
@@ -603,6 +606,19 @@ impl Function {
             )),
             F::Encode => Value::text(text::encode(bytes(args[0]), string(args[1]))?),
             F::Decode => Value::Bytes(text::decode(string(args[0]), string(args[1]))?.into()),
+            F::GetByte => {
+                let data = bytes(args[0]);
+                Value::Int(data[text::byte_index(data, int(args[1]))?].into())
+            }
+            F::SetByte => {
+                let mut data = bytes(args[0]).to_vec();
+                let at = text::byte_index(&data, int(args[1]))?;
+                data[at] = int(args[2]).to_le_bytes()[0];
+                Value::Bytes(data.into())
+            }
+            F::UuidSend => {
+                Value::Bytes(text::decode(&string(args[0]).replace('-', ""), "hex")?.into())
+            }
             F::BytesConcat => Value::Bytes([bytes(args[0]), bytes(args[1])].concat().into()),
             F::MakeRange(element) => {
                 let bounds = args.get(2).map_or("[)", |b| string(b));

@@ -617,6 +617,8 @@ pub enum HostFunction {
     Catalog(catalog::CatalogFunction),
     /// `uuidv7()`.
     TimeOrderedUuid,
+    /// `gen_random_bytes(count)` of the extension `pgcrypto`.
+    RandomBytes,
 }
 
 /// The volatility category of a function.

@@ -111,6 +111,18 @@ pub(super) fn split_part(s: &str, separator: &str, n: i64) -> Result<String, DbE
     Ok(part.copied().unwrap_or("").to_owned())
 }
 
+/// Checks the index argument of `get_byte` or `set_byte`, which counts from 0.
+pub(super) fn byte_index(data: &[u8], index: i64) -> Result<usize, DbError> {
+    let valid = usize::try_from(index).ok().filter(|at| *at < data.len());
+    valid.ok_or_else(|| {
+        let last = data.len() as i64 - 1;
+        DbError::postgres(
+            "2202E",
+            format!("index {index} out of valid range, 0..{last}"),
+        )
+    })
+}
+
 /// `chr`.
 pub(super) fn character(code: i64) -> Result<String, DbError> {
     if code == 0 {
