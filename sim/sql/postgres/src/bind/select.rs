@@ -233,8 +233,16 @@ impl Binder<'_> {
             return true;
         }
         let routines = self.catalog.routines(schema.as_deref(), &name);
-        let one = |r: &Arc<Routine>| matches!(&r.returns, Returns::Rows(c) if c.len() == 1);
-        !routines.is_empty() && routines.iter().all(one)
+        !routines.is_empty() && routines.iter().all(|routine| routine.returns_scalar_set())
+    }
+
+    /// Returns whether a function is user-defined and returns a set, of scalars or of rows.
+    fn is_user_srf(&self, name: &ast::ObjectName) -> bool {
+        self.split_name(name, 0).is_ok_and(|(schema, name)| {
+            let routines = self.catalog.routines(schema.as_deref(), &name);
+            let returns_set = |routine: &Arc<Routine>| matches!(routine.returns, Returns::Rows(_));
+            !routines.is_empty() && routines.iter().all(returns_set)
+        })
     }
 
     /// Binds an expression of the select list. A set-returning function becomes an additional
@@ -243,7 +251,8 @@ impl Binder<'_> {
         let ast::Expr::Function(f) = tree else {
             return self.expr(tree);
         };
-        if !self.is_scalar_srf(&f.name) || f.over.is_some() || f.filter.is_some() {
+        let returns_set = self.is_scalar_srf(&f.name) || self.is_user_srf(&f.name);
+        if !returns_set || f.over.is_some() || f.filter.is_some() {
             return self.expr(tree);
         }
         let at = start_offset(tree, self.begin);
@@ -287,13 +296,22 @@ impl Binder<'_> {
             args.splice(..0, first);
             entry.columns.splice(..0, earlier.columns);
         }
-        let column = entry.columns.len() - 1;
-        let expr = Expr::Column {
-            level: 0,
-            entry: index as u32,
-            column: column as u32,
+        let field = |column: usize| {
+            let expr = Expr::Column {
+                level: 0,
+                entry: index as u32,
+                column: column as u32,
+            };
+            (expr, entry.columns[column].ty)
         };
-        Ok(Typed::new(expr, entry.columns[column].ty, at))
+        let (expr, ty) = match &entry.kind {
+            RangeKind::Routine { routine, types, .. } if !routine.returns_scalar_set() => {
+                let fields = (0..entry.columns.len()).map(field);
+                (Expr::Record(fields.collect()), routine.result_type(types))
+            }
+            _ => field(entry.columns.len() - 1),
+        };
+        Ok(Typed::new(expr, ty, at))
     }
 
     /// Binds `RETURNING`, which is a select list without aggregates.

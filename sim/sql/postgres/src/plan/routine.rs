@@ -173,6 +173,13 @@ impl Routine {
         format!("{}({})", self.name, types.join(", "))
     }
 
+    /// Returns whether the function returns a set of single values, as `SETOF bigint` does, and not
+    /// a set of rows.
+    pub fn returns_scalar_set(&self) -> bool {
+        matches!(&self.returns, Returns::Rows(columns) if columns.len() == 1)
+            && self.result_table.is_none()
+    }
+
     /// Returns whether this is a trigger function.
     pub fn is_trigger(&self) -> bool {
         self.returns == Returns::Trigger
