@@ -655,9 +655,24 @@ fn choose(
         described.retain(|(link, _)| !harmless.contains(&link.write().table));
         let missed = BTreeSet::from_iter(described.iter().map(|(link, _)| link.write().table));
         // If stale reads of other tables remain, it is unknown which one the program acted on, so
-        // none is chosen.
+        // none is chosen. There is no such doubt if one statement has made all those reads and has
+        // overwritten each change that it missed, like a claim that updates a job and its attempt.
+        let overwriters = BTreeSet::from_iter(described.iter().map(|(link, _)| {
+            let Link::Missed((read, _), write) = *link else {
+                return None;
+            };
+            // A statement that is paused reads in several steps.
+            let start = start_of(log.events, read);
+            let overwrites = |later: &Write<'_>| {
+                later.chain == write.chain
+                    && later.version > write.version
+                    && start_of(log.events, later.step) == start
+            };
+            log.writes.iter().any(overwrites).then_some(start)
+        }));
+        let is_one_statement = overwriters.len() == 1 && !overwriters.contains(&None);
         let best = best(described.into_iter().map(|(_, found)| found));
-        return best.filter(|best| missed.is_subset(&best.tables));
+        return best.filter(|best| is_one_statement || missed.is_subset(&best.tables));
     };
     let [table] = Vec::from_iter(tables(decisive))[..] else {
         return None;
