@@ -67,6 +67,70 @@ fn statements_that_depend_on_unmodeled_objects_are_unsupported() {
     check(&db, include_str!("schemas/unmodeled.txt"));
 }
 
+#[test]
+fn an_unused_object_that_is_not_modeled_affects_no_statement() {
+    let db = load(include_str!("schemas/routines.sql")).unwrap_or_else(|error| panic!("{error}"));
+    check(
+        &db,
+        "SELECT claim(1), public.claim(n => 1) => 1|1
+        SELECT repaired() => 2
+        SELECT try('SELECT claim(1)') => true
+        DELETE FROM by_trigger =>
+        INSERT INTO by_default VALUES (1) =>
+        SELECT n FROM by_check => 1",
+    );
+}
+
+#[test]
+fn every_way_to_reach_a_function_that_is_not_modeled_is_unsupported() {
+    let db = load(include_str!("schemas/routines.sql")).unwrap_or_else(|error| panic!("{error}"));
+    check(
+        &db,
+        "SELECT claim(1, 2) => unsupported: function claim, cursors
+        SELECT claim() => unsupported: function claim
+        SELECT other.claim(1) => unsupported: function claim
+        SET search_path = other, public; SELECT claim(1) => unsupported: function claim
+        SELECT invalid() => unsupported: function invalid
+        SELECT * FROM typed => unsupported: table typed
+        SELECT 'good'::mood::int => unsupported: cast
+        INSERT INTO by_trigger VALUES (1) => unsupported: trigger audit on by_trigger
+        BEGIN; INSERT INTO by_commit VALUES (1); COMMIT => unsupported: trigger audit on by_commit
+        INSERT INTO by_default DEFAULT VALUES => unsupported: function drain
+        INSERT INTO by_check VALUES (1) => unsupported: function drain
+        SELECT * FROM by_policy => unsupported: policy own
+        SELECT * FROM by_view => unsupported: function drain
+        SELECT try('SELECT dra' || 'in(1)') => unsupported: function drain
+        SELECT try('INSERT INTO by_trigger VALUES (1)') => unsupported: function audit
+        INSERT INTO late_default DEFAULT VALUES => unsupported: function late
+        INSERT INTO late_check VALUES (1) => unsupported: function late
+        INSERT INTO late_generated VALUES (1) => unsupported: function late
+        SELECT * FROM late_view => unsupported: function late
+        SELECT late_call() => unsupported: function late
+        SELECT late_argument() => unsupported: function late
+        SELECT * FROM outer_view => unsupported: view owned_view
+        DELETE FROM owned_view => unsupported: view owned_view
+        SELECT owned() => unsupported: function owned",
+    );
+}
+
+#[test]
+fn a_setup_with_an_invalid_function_fails_as_on_a_server() {
+    let create = "CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE '%'; END $$";
+    assert_eq!(
+        load(create).err().map(|error| error.code),
+        Some("42601".into())
+    );
+}
+
+#[test]
+fn a_string_continues_on_the_next_line() {
+    let db = load("SELECT 1").unwrap();
+    assert_eq!(run(&db, "SELECT 'a'\n 'b' -- c\n 'd'").unwrap(), "abd");
+    let error = run(&db, "DO $$ BEGIN RAISE '% and '\n '%', 1, 2; END $$").unwrap_err();
+    assert_eq!(&*error.message, "1 and 2");
+    assert!(run(&db, "DO $$ BEGIN RAISE NOTICE 'a' 'b'; END $$").is_err());
+}
+
 /// The results and the error codes are those of PostgreSQL 18 with pgvector and PostGIS.
 #[test]
 fn values_of_extension_types_are_carried_but_not_operated_on() {

@@ -614,10 +614,13 @@ impl catalog::Catalog for Schema {
     }
 
     fn has_extension_in(&self, schema: Option<&str>, name: &str) -> bool {
-        self.extensions.get(name).is_some_and(|home| {
-            let found = self.search_schemas(schema, |schema| (*schema == **home).then_some(()));
-            found.is_some() || (schema.is_none() && &**home == "pg_catalog")
-        })
+        let home = self.extensions.get(name);
+        home.is_some_and(|home| self.searches(schema, home))
+    }
+
+    fn searches(&self, schema: Option<&str>, home: &str) -> bool {
+        let found = self.search_schemas(schema, |schema| (schema == home).then_some(()));
+        found.is_some() || (schema.is_none() && home == "pg_catalog")
     }
 
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {

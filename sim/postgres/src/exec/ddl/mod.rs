@@ -194,10 +194,10 @@ impl Exec<'_> {
             Ddl::RenameSequence { sequence, tables } => self.rename_sequence(sequence, tables)?,
             Ddl::RenameEnum(renamed) => self.rename_enum(renamed)?,
             Ddl::SetOwner {
+                table,
                 role,
-                runs_as_owner,
-                ..
-            } => self.set_owner(role, *runs_as_owner)?,
+                definers,
+            } => self.set_owner(role, table.as_deref(), definers)?,
             Ddl::CreateDomain(domain) => self.create_domain(domain)?,
             Ddl::Refresh { table, fill } => return self.refresh(table.id, fill.as_deref()),
             Ddl::RenameIndex { table, from, to } => self.rename_index(table.id, from, to)?,

@@ -8,6 +8,7 @@ use rowlock_sql_postgres::plan::catalog::{
     Catalog as _, Domain, EnumType, ReplicaIdentity, Sequence, Table,
 };
 use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 use rowlock_sql_postgres::plan::{TableLock, descendants};
 
@@ -133,17 +134,37 @@ impl Exec<'_> {
     }
 
     /// Executes `OWNER TO`. Objects are modeled as belonging to a superuser, so any other owner is
-    /// recorded as an unmodeled privilege.
-    pub(super) fn set_owner(&mut self, role: &str, runs_as_owner: bool) -> Result<(), Stop> {
+    /// recorded as an unmodeled privilege. A view, or one of the `SECURITY DEFINER` functions
+    /// `definers`, would run with the privileges of that owner, so every use becomes unsupported.
+    pub(super) fn set_owner(
+        &mut self,
+        role: &str,
+        table: Option<&Table>,
+        definers: &[Arc<Routine>],
+    ) -> Result<(), Stop> {
         if is_initial_owner(role) || self.schema.is_superuser(role) {
             return Ok(());
         }
         if !self.schema.has_role(role) {
             return Err(errors::undefined_role(role).into());
         }
-        if runs_as_owner {
+        let view = table.filter(|table| table.view.is_some());
+        if (view.is_some() || !definers.is_empty()) && !self.schema.is_loading() {
             let feature = "a view or SECURITY DEFINER function that a non-superuser owns";
             return Err(DbError::unsupported(feature, None).into());
+        }
+        if let Some(mut view) = view.cloned() {
+            let description = format!("view {}", view.name);
+            let reason = "an owner that is not a superuser";
+            let object = Unmodeled::new(ObjectKind::Relation, &view.name, &description, reason);
+            view.unmodeled.push(Arc::new(object));
+            self.edit(Edit::Table(Arc::new(view)));
+        }
+        for routine in definers {
+            self.alter_routine(&Routine {
+                has_ordinary_owner: true,
+                ..Routine::clone(routine)
+            })?;
         }
         let description = format!("objects that {role} owns");
         let object = Unmodeled::new(ObjectKind::Privileges, role, &description, "ownership");

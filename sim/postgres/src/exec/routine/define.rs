@@ -71,7 +71,14 @@ impl Exec<'_> {
             self.reserve_name(NewName::Routine(new))?;
             RoutineId(self.new_id().0)
         };
-        let new = Arc::new(Routine { id, ..new.clone() });
+        // Replacing a function keeps its owner.
+        let replaced = self.schema.routines.get(&id);
+        let has_ordinary_owner = replaced.is_some_and(|old| old.has_ordinary_owner);
+        let new = Arc::new(Routine {
+            id,
+            has_ordinary_owner,
+            ..new.clone()
+        });
         if !existing.is_null() {
             self.update_callers(&new)?;
         }
@@ -116,11 +123,26 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Makes the expressions in the definitions of tables call the new version of a function.
+    /// Makes the expressions in the definitions of tables, and the defaults of arguments, call the new
+    /// version of a function.
     fn update_callers(&mut self, new: &Arc<Routine>) -> Result<(), Stop> {
         if !self.calling_domains(new).is_empty() {
             let feature = "replacing a function that a domain uses";
             return Err(DbError::unsupported(feature, None).into());
+        }
+        let others = self
+            .schema
+            .routines
+            .values()
+            .filter(|other| other.id != new.id);
+        let with_defaults = Vec::from_iter(others.filter_map(|other| {
+            let mut other = Routine::clone(other);
+            let defaults = other.args.iter_mut().flat_map(|arg| &mut arg.default);
+            redirect_calls(defaults, new).then_some(other)
+        }));
+        for routine in with_defaults {
+            self.check_sole_editor("replacing a function that the default of an argument uses")?;
+            self.edit(Edit::Routine(Arc::new(routine)));
         }
         for table in self.callers(new) {
             self.check_sole_editor("replacing a function that a table uses")?;

@@ -9,6 +9,7 @@ use rowlock_sql_postgres::plan::types::Type;
 use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns};
 use super::{Body, FrameEntry, FrameResult};
 use crate::errors;
+use crate::exec::function::unsupported;
 use crate::exec::trigger::TriggerContext;
 use crate::exec::{Exec, Stop};
 
@@ -22,8 +23,13 @@ impl Exec<'_> {
             return Err(DbError::postgres("42883", "the function of a trigger is gone").into());
         };
         let routine = Arc::clone(routine);
-        let Body::Plpgsql(block) = &routine.body else {
-            return Err(DbError::unsupported("a trigger function in SQL", None).into());
+        let block = match &routine.body {
+            Body::Plpgsql(block) => block,
+            Body::Sql(_) => return Err(unsupported("a trigger function in SQL")),
+            Body::Unmodeled(function) => {
+                let trigger = format!("trigger {} on {}", firing.trigger.name, firing.table.name);
+                return Err(unsupported(&format!("{trigger} ({function})")));
+            }
         };
         let start = match self.open_frame() {
             FrameEntry::Execute(start) => start,

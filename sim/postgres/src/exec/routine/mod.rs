@@ -55,6 +55,7 @@ use rowlock_sql_postgres::plan::{PlanError, PlanKind, argument_variables};
 use self::frame::{Datum, Frame, Record};
 use super::bound::OuterScope;
 use super::field_types::field_uses;
+use super::function::unsupported;
 use super::select::RowSink;
 use super::{Exec, Flow, Preparation, Stop};
 use crate::session::statement::{
@@ -170,6 +171,7 @@ impl Exec<'_> {
                         Value::text(output::record(&fields))
                     }))
                 }
+                (_, Body::Unmodeled(function)) => Err(unsupported(function)),
                 (_, Body::Sql(statements)) => exec.sql_value(routine, statements, types, args),
                 (_, Body::Plpgsql(block)) => {
                     let mut frame = Frame::for_call(routine, types, args);
@@ -201,6 +203,7 @@ impl Exec<'_> {
                     let row = exec.call_for_row(routine, types, args)?;
                     Ok(vec![row.unwrap_or_else(|| null_row(columns))])
                 }
+                (_, Body::Unmodeled(function)) => Err(unsupported(function)),
                 (_, Body::Sql(statements)) => exec.sql_rows(routine, statements, types, args),
                 (_, Body::Plpgsql(block)) => {
                     let mut frame = Frame::for_call(routine, types, args);
@@ -220,6 +223,7 @@ impl Exec<'_> {
         args: &[Value],
     ) -> Result<Option<Row>, Stop> {
         match &routine.body {
+            Body::Unmodeled(function) => Err(unsupported(function)),
             Body::Sql(statements) => {
                 let rows = self.sql_rows(routine, statements, types, args)?;
                 Ok(rows.into_iter().next())
@@ -275,6 +279,13 @@ impl Exec<'_> {
         routine: &Routine,
         body: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
+        if routine.security_definer && routine.has_ordinary_owner {
+            let reason = "SECURITY DEFINER with an owner that is not a superuser";
+            return Err(unsupported(&format!(
+                "function {} ({reason})",
+                routine.name
+            )));
+        }
         let ran_as_owner = self.runs_as_owner;
         self.runs_as_owner |= routine.security_definer;
         let path = routine.search_path.clone();

@@ -67,7 +67,7 @@ impl Binder<'_> {
             }
         };
         if found.is_empty() && !if_exists {
-            self.depend_on_named(ObjectKind::Function, &name);
+            self.depend_on_named(ObjectKind::Function, schema.as_deref(), &name);
         }
         let (code, message) = match &found[..] {
             [one] => return Ok(Ok(Arc::clone(one))),

@@ -193,7 +193,11 @@ impl Binder<'_> {
         }
         if !call.is_plain() {
             if call.star {
-                self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &call.name);
+                self.depend_on_named(
+                    crate::plan::unmodeled::ObjectKind::Function,
+                    None,
+                    &call.name,
+                );
                 return error(
                     "42809",
                     format!(

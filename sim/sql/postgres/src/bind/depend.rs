@@ -11,7 +11,9 @@ use rowlock_model::{DbError, ErrorClass};
 use super::Binder;
 use super::inherit::descendants;
 use crate::parse::control::TableLockMode;
-use crate::plan::catalog::{Column, ReferentialAction, RelationId, Table, Timing, Trigger};
+use crate::plan::catalog::{
+    Column, ReferentialAction, RelationId, TEMPORARY, Table, Timing, Trigger,
+};
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::RangeKind;
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
@@ -70,12 +72,21 @@ impl Binder<'_> {
         self.dependencies.borrow_mut().push(description.to_string());
     }
 
-    /// Records a dependency on each unmodeled function or operator with this name.
-    pub(super) fn depend_on_named(&self, kind: ObjectKind, name: &str) {
+    /// Records a dependency on each unmodeled function or operator that a name can refer to.
+    pub(super) fn depend_on_named(&self, kind: ObjectKind, schema: Option<&str>, name: &str) {
         let objects = self.catalog.unmodeled().iter();
+        let objects = objects.filter(|object| self.may_find(schema, object));
         for object in objects.filter(|o| o.kind == kind && *o.name == *name) {
             self.depend_on(object);
         }
+    }
+
+    /// Returns whether a name with the qualifier `schema`, or without one, may be looked up in the
+    /// schema of an object. That is assumed if the schema is unknown, or no longer has that name.
+    pub(super) fn may_find(&self, schema: Option<&str>, object: &Unmodeled) -> bool {
+        let home = object.schema.as_deref();
+        let home = home.filter(|home| *home != TEMPORARY && self.catalog.has_schema(home));
+        home.is_none_or(|home| self.catalog.searches(schema, home))
     }
 
     /// Records that the statement reads the values of a column.

@@ -133,7 +133,7 @@ impl Binder<'_> {
             given.push(typed);
         }
         check_notation(args, at)?;
-        self.depend_on_named(ObjectKind::Function, name);
+        self.depend_on_named(ObjectKind::Function, schema, name);
         let routines = self.catalog.routines(schema, name);
         let types = Vec::from_iter(given.iter().map(|typed| typed.ty));
         let overloads = routines.iter();

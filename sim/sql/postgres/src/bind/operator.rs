@@ -545,7 +545,7 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         self.resolve_param_type(&mut left);
         self.resolve_param_type(&mut right);
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Operator, symbol);
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Operator, None, symbol);
         super::carried::reject(
             format_args!("the operator {symbol}"),
             [left.ty, right.ty],

@@ -81,17 +81,10 @@ impl Binder<'_> {
         let Some(outline) = outline.filter(|o| !o.is_doubtful || self.catalog.is_loading()) else {
             return Err(error);
         };
-        let is_unparsed_body = error.is_parser_failure()
-            && outline.kind == ObjectKind::Function
-            && self.catalog.is_loading();
-        let reason = if error.class == ErrorClass::Unsupported {
-            error.feature()
-        } else if is_unparsed_body {
-            "a body that is invalid or unsupported"
-        } else {
+        if error.class != ErrorClass::Unsupported {
             return Err(error);
-        };
-        let Some(ddl) = self.record(&outline, reason) else {
+        }
+        let Some(ddl) = self.record(&outline, error.feature()) else {
             return Err(error);
         };
         self.references = super::References::default();
@@ -108,7 +101,11 @@ impl Binder<'_> {
 
     /// Binds a statement whose object is already recorded as unmodeled.
     fn on_unmodeled(&self, outline: &Outline) -> Option<Ddl> {
-        let is_named = |o: &&Arc<Unmodeled>| o.kind == outline.kind && o.name == outline.name.name;
+        let is_named = |o: &&Arc<Unmodeled>| {
+            o.kind == outline.kind
+                && o.name == outline.name.name
+                && self.may_find(outline.name.schema.as_deref(), o)
+        };
         if outline.kind == ObjectKind::Relation {
             let table = self.find_relation(&outline.name);
             let table = table.filter(|table| table.is_unmodeled())?;
@@ -248,6 +245,10 @@ impl Binder<'_> {
             description = format!("{description} on {}", table.name);
         }
         let mut object = Unmodeled::new(outline.kind, name, &description, reason);
+        if outline.kind == ObjectKind::Function {
+            let schema = outline.name.schema.clone();
+            object.schema = schema.or_else(|| self.catalog.creation_schema());
+        }
         object.events = outline.events;
         object.is_row_trigger = outline.is_row_trigger;
         let is_column = |word: &&Arc<str>| table.is_some_and(|t| t.column(word).is_some());

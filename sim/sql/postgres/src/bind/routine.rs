@@ -31,6 +31,9 @@ use crate::plan::{PlanKind, qualified, walk};
 /// The feature that is reported if the columns of a function's result are unknown.
 pub(super) const ANY_RECORD: &str = "a function that returns record outside FROM";
 
+/// The reason why a function is not modeled if the simulator cannot parse or analyze its body.
+const UNPARSED_BODY: &str = "a body that is invalid or unsupported";
+
 /// A resolved call: the function, and the types and expressions of its arguments.
 type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);
 
@@ -64,13 +67,11 @@ impl Binder<'_> {
                         | ast::FunctionCalledOnNull::Strict
                 )
             ),
-            search_path: create
-                .set_params
-                .iter()
-                .try_fold(None, |_, param| search_path(param, at))?,
+            search_path: None,
             result_table: None,
             returns_any_record: false,
             security_definer: create.security == Some(ast::FunctionSecurity::Definer),
+            has_ordinary_owner: false,
             source: "".into(),
             body: Body::Sql(Arc::default()),
         };
@@ -286,7 +287,6 @@ impl Binder<'_> {
         create: &ast::CreateFunction,
         at: usize,
     ) -> Result<Option<DbError>, DbError> {
-        let mut body_error = None;
         let text = match &create.function_body {
             Some(
                 CreateFunctionBody::AsBeforeOptions {
@@ -310,42 +310,81 @@ impl Binder<'_> {
             Some(inside) => e.at(text_at + inside),
             None => e,
         };
-        routine.body = match language.as_str() {
-            "plpgsql" => {
-                let block = plpgsql::parse(text).map_err(relocate)?;
-                body_error = block.check_returns(self.result_kind(routine)).err();
-                if body_error.is_none() && !self.catalog.is_loading() {
-                    let rows = routine.args.iter().filter(
-                        |arg| matches!(arg.ty, ArgumentType::Declared(d) if matches!(d.ty, Type::Row(_))),
-                    );
-                    let rows: Vec<_> = rows.filter_map(|arg| arg.name.clone()).collect();
-                    body_error = block
-                        .check_syntax()
-                        .and(block.check_diagnostics(&rows))
-                        .err();
-                }
-                Body::Plpgsql(Arc::new(block))
-            }
+        let bound = match language.as_str() {
+            "plpgsql" => self.plpgsql_body(routine),
             "sql" if routine.is_trigger() => {
                 return error("42P13", "SQL functions cannot return type trigger", at);
             }
-            "sql" => {
-                let statements = parse::parse(text).map_err(relocate)?;
-                match self.check_sql_body(routine, &statements).map_err(relocate) {
-                    Err(e) if matches!(&*e.code, "42P01" | "42883" | "42704" | "3F000") => {
-                        body_error = Some(e);
-                    }
-                    // The statements are planned again by each call, which then reports this.
-                    Err(e) if e.class == ErrorClass::Unsupported && self.catalog.is_loading() => {}
-                    checked => checked?,
-                }
-                Body::Sql(statements.into())
-            }
+            "sql" => self.sql_body(routine),
             "c" | "internal" => return unsupported(format!("functions in {language}"), at),
             other => {
                 return error("42704", format!("language \"{other}\" does not exist"), at);
             }
         };
+        let bound = bound.map_err(relocate).and_then(|body_error| {
+            let mut settings = create.set_params.iter();
+            routine.search_path = settings.try_fold(None, |_, param| search_path(param, at))?;
+            Ok(body_error.map(relocate))
+        });
+        bound.or_else(|error| self.unmodeled_body(routine, error))
+    }
+
+    /// Marks the body of a function as not modeled, because binding it has failed with `error`.
+    /// Returns the error that `check_function_bodies` would report.
+    ///
+    /// A dump turns that setting off. A setup whose function the simulator rejects by mistake can
+    /// therefore still be imported from a real server.
+    fn unmodeled_body(
+        &self,
+        routine: &mut Routine,
+        error: DbError,
+    ) -> Result<Option<DbError>, DbError> {
+        let is_unsupported = error.class == ErrorClass::Unsupported;
+        let reason = if is_unsupported {
+            error.feature()
+        } else if self.catalog.is_loading() {
+            UNPARSED_BODY
+        } else {
+            return Err(error);
+        };
+        let noun = if self.is_procedure() {
+            "procedure"
+        } else {
+            "function"
+        };
+        routine.body = Body::Unmodeled(format!("{noun} {} ({reason})", routine.name).into());
+        Ok((!is_unsupported && !error.is_parser_failure()).then_some(error))
+    }
+
+    /// Like [`function_body`](Self::function_body), for source text in PL/pgSQL.
+    fn plpgsql_body(&self, routine: &mut Routine) -> Result<Option<DbError>, DbError> {
+        let block = plpgsql::parse(&routine.source)?;
+        let mut body_error = block.check_returns(self.result_kind(routine)).err();
+        if body_error.is_none() && !self.catalog.is_loading() {
+            let rows = routine.args.iter().filter(
+                |arg| matches!(arg.ty, ArgumentType::Declared(d) if matches!(d.ty, Type::Row(_))),
+            );
+            let rows: Vec<_> = rows.filter_map(|arg| arg.name.clone()).collect();
+            body_error = block
+                .check_syntax()
+                .and(block.check_diagnostics(&rows))
+                .err();
+        }
+        routine.body = Body::Plpgsql(Arc::new(block));
+        Ok(body_error)
+    }
+
+    /// Like [`function_body`](Self::function_body), for source text in SQL.
+    fn sql_body(&self, routine: &mut Routine) -> Result<Option<DbError>, DbError> {
+        let statements = parse::parse(&routine.source)?;
+        let body_error = match self.check_sql_body(routine, &statements) {
+            Ok(()) => None,
+            Err(e) if matches!(&*e.code, "42P01" | "42883" | "42704" | "3F000") => Some(e),
+            // The statements are planned again by each call, which then reports this.
+            Err(e) if e.class == ErrorClass::Unsupported && self.catalog.is_loading() => None,
+            Err(e) => return Err(e),
+        };
+        routine.body = Body::Sql(statements.into());
         Ok(body_error)
     }
 
@@ -441,7 +480,7 @@ impl Binder<'_> {
         name: &str,
         arg_types: &[Type],
     ) -> Vec<Candidate> {
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, name);
+        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, schema, name);
         self.catalog
             .routines(schema, name)
             .iter()
@@ -468,6 +507,9 @@ impl Binder<'_> {
         let Some(routine) = self.catalog.routine(id) else {
             return unsupported("this function", at);
         };
+        if let Body::Unmodeled(description) = &routine.body {
+            self.depend_on(description);
+        }
         let mut types = types.to_vec();
         for arg in &routine.args[args.len()..] {
             args.extend(arg.default.clone());
@@ -666,6 +708,7 @@ impl Binder<'_> {
             result_table: None,
             returns_any_record: false,
             security_definer: false,
+            has_ordinary_owner: false,
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),
         };

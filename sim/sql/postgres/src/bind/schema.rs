@@ -510,14 +510,14 @@ impl Binder<'_> {
         if let Some(role) = &annotation.owner {
             let relation = annotation.relation.as_ref();
             let table = relation.and_then(|name| self.find_relation(name));
-            let is_view = table.as_ref().is_some_and(|table| table.view.is_some());
             let named = annotation.routine.iter();
-            let mut routines =
-                named.flat_map(|r| self.catalog.routines(r.schema.as_deref(), &r.name));
+            let routines = named.flat_map(|r| self.catalog.routines(r.schema.as_deref(), &r.name));
             steps.push(Ddl::SetOwner {
                 table,
                 role: Arc::clone(role),
-                runs_as_owner: is_view || routines.any(|routine| routine.security_definer),
+                definers: routines
+                    .filter(|routine| routine.security_definer)
+                    .collect(),
             });
         }
         Ok(Ddl::Group(steps))

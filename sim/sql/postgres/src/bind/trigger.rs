@@ -266,7 +266,11 @@ impl Binder<'_> {
             return unsupported("this form of CREATE TRIGGER", at);
         };
         let (schema, function) = self.split_name(&body.func_desc.name, at)?;
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &function);
+        self.depend_on_named(
+            crate::plan::unmodeled::ObjectKind::Function,
+            schema.as_deref(),
+            &function,
+        );
         let routines = self.catalog.routines(schema.as_deref(), &function);
         reject_if(
             routines.is_empty() && BUILTIN_TRIGGER_FUNCTIONS.contains(&function.as_str()),

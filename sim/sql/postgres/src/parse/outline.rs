@@ -140,6 +140,16 @@ pub fn outline(text: &str) -> Option<Outline> {
         "ALTER" if tokens.eat_words(&["DEFAULT", "PRIVILEGES"]) => {
             outline.tag = "ALTER DEFAULT PRIVILEGES";
         }
+        "ALTER" if tokens.eat_word("ROLE") => {
+            // The other forms, such as `SUPERUSER` and `SET`, do more than grant a privilege.
+            let privileges = ["BYPASSRLS", "CREATEDB", "CREATEROLE", "REPLICATION"];
+            tokens.name().ok()?;
+            if !(privileges.iter().any(|word| tokens.eat_word(word)) && tokens.is_end()) {
+                return None;
+            }
+            outline.tag = "ALTER ROLE";
+            outline.is_doubtful = true;
+        }
         "CREATE" => outline.create(tokens)?,
         "ALTER" => outline.alter(tokens)?,
         "DROP" => outline.drop(tokens)?,
@@ -204,6 +214,19 @@ fn loads_library(tokens: &Tokens<'_>) -> bool {
     })
 }
 
+/// Returns whether a new cast may change the result of a statement that is also valid without it. An
+/// implicit cast affects which function is chosen, and the server has automatic conversions for
+/// strings, JSON and arrays.
+fn may_replace_conversion(tokens: &Tokens<'_>) -> bool {
+    const WORDS: &str = "implicit bpchar char character citext name text varchar json jsonb array";
+    tokens.remaining().any(|token| match token {
+        Token::Word(word) => WORDS
+            .split(' ')
+            .any(|other| word.value.eq_ignore_ascii_case(other)),
+        other => *other == Token::LBracket,
+    })
+}
+
 /// Returns whether a `WITH` query in a rule names `OLD` or `NEW`, which it cannot see.
 fn has_rule_row_in_cte(tokens: &Tokens<'_>) -> bool {
     let mut depth = 0;
@@ -254,7 +277,11 @@ impl Outline {
             _ => false,
         };
         match self.kind {
-            ObjectKind::Cast => return contains(tokens, &["INOUT"]).then_some(()),
+            ObjectKind::Cast if contains(tokens, &["INOUT"]) => return Some(()),
+            ObjectKind::Cast => {
+                self.is_doubtful = true;
+                return (!may_replace_conversion(tokens)).then_some(());
+            }
             ObjectKind::Operator => return self.operator_symbol(tokens),
             ObjectKind::Index if tokens.eat_word("CONCURRENTLY") => return None,
             ObjectKind::Index if tokens.peek_word().as_deref() == Some("ON") => {}
@@ -263,7 +290,9 @@ impl Outline {
         match self.kind {
             // These forms change or read other tables.
             ObjectKind::Relation if self.noun.ends_with("table") => {
-                let has_columns = tokens.peek() == Some(&Token::LParen);
+                // A typed table gets its columns from a type, which may not exist.
+                self.is_doubtful = tokens.eat_word("OF");
+                let has_columns = self.is_doubtful || tokens.peek() == Some(&Token::LParen);
                 return (has_columns && !contains(tokens, &["INHERITS", "SELECT"])).then_some(());
             }
             ObjectKind::Trigger => {

@@ -775,6 +775,11 @@ pub trait Catalog {
         false
     }
 
+    /// Returns whether a name with the qualifier `schema`, or without one, is looked up in `home`.
+    fn searches(&self, schema: Option<&str>, home: &str) -> bool {
+        schema.is_none_or(|schema| schema == home)
+    }
+
     /// Returns all tables and views, in creation order.
     fn all_tables(&self) -> Vec<Arc<Table>> {
         Vec::new()

@@ -188,8 +188,8 @@ pub enum Ddl {
         table: Option<Arc<Table>>,
         /// The new owner.
         role: Arc<str>,
-        /// Whether the object runs statements with the privileges of its owner.
-        runs_as_owner: bool,
+        /// The `SECURITY DEFINER` functions that have the name of the object.
+        definers: Vec<Arc<Routine>>,
     },
     /// `ALTER TYPE .. RENAME TO`, with the new catalog entry.
     RenameEnum(EnumType),

@@ -90,6 +90,9 @@ pub enum Body {
     Sql(Arc<[Statement]>),
     /// `LANGUAGE plpgsql`.
     Plpgsql(Arc<plpgsql::Block>),
+    /// A body that the simulator cannot run, so that every call is unsupported. The text names the
+    /// function and the reason, as in `function drain (cursors in plpgsql)`.
+    Unmodeled(Arc<str>),
 }
 
 /// A user-defined function.
@@ -118,8 +121,11 @@ pub struct Routine {
     pub strict: bool,
     /// `SET search_path`: the search path for the function's statements.
     pub search_path: Option<Arc<str>>,
-    /// `SECURITY DEFINER`: the function runs with the privileges of its owner, a superuser.
+    /// `SECURITY DEFINER`: the function runs with the privileges of its owner.
     pub security_definer: bool,
+    /// Whether the function has been given to a role that is not a superuser while it was
+    /// `SECURITY DEFINER`. The privileges of such an owner are not modeled.
+    pub has_ordinary_owner: bool,
     /// The body as text.
     pub source: Arc<str>,
     /// The body.
@@ -278,6 +284,7 @@ impl fmt::Debug for Body {
         f.write_str(match self {
             Body::Sql(_) => "sql",
             Body::Plpgsql(_) => "plpgsql",
+            Body::Unmodeled(description) => description,
         })
     }
 }

@@ -28,13 +28,14 @@ pub enum ObjectKind {
     Constraint,
     /// The expression of a generated column.
     Generated,
-    /// A function, procedure or aggregate. Every call of its name depends on it.
+    /// A function, procedure or aggregate whose signature or language is not modeled. Every call
+    /// that looks for its name in its schema depends on it.
     Function,
     /// A data type.
     Type,
     /// An operator. Every use of its symbol depends on it.
     Operator,
-    /// An I/O conversion cast. Statements that would otherwise have a type error depend on it.
+    /// A cast. Statements that would otherwise have a type error depend on it.
     Cast,
     /// An event trigger. Every DDL statement depends on it.
     EventTrigger,
@@ -114,6 +115,8 @@ pub struct Unmodeled {
     pub references: Vec<RelationId>,
     /// A superset of the relations that its query names, if it is a view.
     pub sources: Vec<RelationId>,
+    /// The schema in which it was created, if it is a function.
+    pub schema: Option<Arc<str>>,
 }
 
 impl Unmodeled {
@@ -130,6 +133,7 @@ impl Unmodeled {
             leading: None,
             references: Vec::new(),
             sources: Vec::new(),
+            schema: None,
         }
     }
 }

@@ -331,6 +331,7 @@ pub(super) static CATALOGS: &[Definition] = &[
             None => INTERNAL_LANGUAGE,
             Some(Body::Sql(_)) => super::server::SQL_LANGUAGE,
             Some(Body::Plpgsql(_)) => super::server::PLPGSQL_LANGUAGE,
+            Some(Body::Unmodeled(description)) => Err(DbError::unsupported(description, None))?,
         },
         prosecdef: BOOL = properties(name, *oid, *routine)?.is_some_and(|r| r.security_definer),
         proisstrict: BOOL = properties(name, *oid, *routine)?.is_none_or(|r| r.strict),
