@@ -32,6 +32,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         on_postgres("obeys_forced_policies", obeys_forced_policies),
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
+        on_postgres("imports_roles", imports_roles),
         long(on_postgres("keeps_what_matters", keeps_what_matters)),
         long(on_postgres("keeps_stale_rows", keeps_stale_rows)),
         on_postgres("rejects_a_wrong_path", rejects_a_wrong_path),
@@ -384,6 +385,21 @@ fn imports_a_setup() -> TestResult {
     assert_case(&cases[0], "holds", "scope", "imported from PostgreSQL");
     assert_case(&cases[1], "violated", "notes", "the setup ran on");
     assert_case(&cases[2], "violated", "notes", "the setup ran on");
+    Ok(())
+}
+
+/// Roles that no session assumes leave the search on the simulator, and the others keep their privileges.
+fn imports_roles() -> TestResult {
+    let setup = format!(
+        "{TABLE}; {CLUSTER}; CREATE ROLE writer; GRANT ALL ON doc TO writer;
+        CREATE ROLE \"Web app\" LOGIN CREATEROLE PASSWORD 'x' IN ROLE writer;
+        ALTER ROLE writer SET work_mem = 64; CREATE VIEW v AS TABLE doc; ALTER VIEW v OWNER TO writer"
+    );
+    let unused = scenario("postgres", &setup, READ, INSERT);
+    let assumed = unused.replace("count = 2", "count = 2\nconnect = 'SET ROLE \"Web app\"'");
+    let (cases, _) = check(&[unused, assumed], &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "the setup ran on");
+    assert_case(&cases[1], "violated", "notes", "privileges");
     Ok(())
 }
 

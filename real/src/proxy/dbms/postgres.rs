@@ -390,6 +390,17 @@ impl Dbms for Postgres {
     }
 
     fn set_up(&self, database: &Database, setup: Setup<'_>) -> Result<(), Halt> {
+        // The roles of the last setup cannot be dropped while the template has their privileges.
+        let has_roles = || {
+            database
+                .admin
+                .borrow_mut()
+                .as_mut()
+                .is_some_and(dump::postgres::has_roles)
+        };
+        if self.has_template.get() && has_roles() {
+            self.drop_template(database).map_err(Halt::Error)?;
+        }
         let runtime = &database.runtime;
         runtime.block_on(self.harness.borrow_mut().reset(&[]))?;
         runtime.block_on(self.harness.borrow_mut().exempt_from_policies(true))?;

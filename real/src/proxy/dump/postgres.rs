@@ -10,15 +10,48 @@ use crate::proxy::tables::postgres_checksum;
 use crate::sandbox::Sandbox;
 use crate::sandbox::postgres::UNRESTRICTED;
 
-/// A query that lists the state which can affect a session, but which `pg_dump` does not include in
-/// the dump of a database: roles, settings of databases and roles, and prepared transactions.
+/// A `WITH` clause that names the roles which the setup has created.
+const CREATED_ROLES: &str = "
+WITH created AS (SELECT * FROM pg_catalog.pg_roles
+    WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls'))";
+
+/// Returns the statements that create the [`CREATED_ROLES`], which `pg_dump` omits because they
+/// belong to the whole server. Sessions never log in as such a role, so it needs no password.
+const ROLE_DEFINITIONS: &str = "
+SELECT statement FROM (
+    SELECT 1, oid, format('CREATE ROLE %I%s%s%s;', rolname, CASE WHEN rolsuper THEN ' SUPERUSER' END,
+        CASE WHEN rolcanlogin THEN ' LOGIN' END, CASE WHEN NOT rolinherit THEN ' NOINHERIT' END)
+    FROM created
+    UNION
+    SELECT 2, oid, format('ALTER ROLE %I %s;', rolname, attribute)
+    FROM created, LATERAL (VALUES ('BYPASSRLS', rolbypassrls), ('CREATEDB', rolcreatedb),
+        ('CREATEROLE', rolcreaterole), ('REPLICATION', rolreplication)) AS a (attribute, is_set)
+    WHERE is_set
+    UNION
+    SELECT 3, member, format('GRANT %s TO %I%s;', roleid::regrole, rolname,
+        CASE WHEN admin_option THEN ' WITH ADMIN OPTION' END)
+    FROM pg_catalog.pg_auth_members JOIN created ON created.oid = member
+) AS definition (phase, role, statement) ORDER BY phase, role, statement";
+
+/// Returns the statements that remove `postgres` from those [`CREATED_ROLES`] from which the setup
+/// has removed it. The sandbox makes `postgres` a member of each new role.
+const REVOKED_ROLES: &str = "
+SELECT format('REVOKE %I FROM postgres;', rolname) FROM created
+WHERE NOT pg_catalog.pg_has_role('postgres', oid, 'USAGE') ORDER BY oid";
+
+/// A query that lists the state which can affect a session, but which a dump does not include:
+/// settings of databases and roles, the options of a membership (which PostgreSQL has since version 16),
+/// and prepared transactions. The settings of the
+/// [`CREATED_ROLES`] would only affect a session that logs in as one of them.
 const OMISSIONS: &str = "
-SELECT 'the role ' || rolname FROM pg_catalog.pg_roles
-WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls')
-UNION ALL
 SELECT 'the setting ' || split_part(setting, '=', 1)
 FROM pg_catalog.pg_db_role_setting, unnest(setconfig) AS setting
-WHERE setting NOT LIKE 'createrole\\_self\\_grant=%'
+WHERE setting NOT LIKE 'createrole\\_self\\_grant=%' AND setrole NOT IN (SELECT oid FROM created)
+UNION ALL
+SELECT 'the options of the membership of ' || rolname || ' in ' || roleid::regrole
+FROM pg_catalog.pg_auth_members AS membership JOIN created ON created.oid = member
+WHERE to_jsonb(membership) ->> 'inherit_option' <> rolinherit::text
+    OR to_jsonb(membership) ->> 'set_option' = 'false'
 UNION ALL
 SELECT 'the prepared transaction ' || gid FROM pg_catalog.pg_prepared_xacts";
 
@@ -42,8 +75,8 @@ pub(crate) fn checksums(session: &mut DbSession) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
-/// Returns an SQL script that recreates the database `name`, with its rows if `with_rows` is true.
-/// In that case `session` must be connected to the same database.
+/// Returns an SQL script that recreates the database `name`, with its rows and the server's roles if
+/// `with_rows` is true. In that case `session` must be connected to the same database.
 pub(crate) fn dump(
     session: &mut DbSession,
     harness: &PostgresHarness,
@@ -53,7 +86,13 @@ pub(crate) fn dump(
     let server = harness
         .server()
         .ok_or("Rowlock can dump a database only on a temporary server that it has started")?;
-    reject_omissions(&mut |sql| text_rows(session, sql), OMISSIONS)?;
+    let query = &mut |sql: &str| text_rows(session, &format!("{CREATED_ROLES} {sql}"));
+    if !with_rows {
+        reject_omissions(query, "SELECT 'the role ' || rolname FROM created")?;
+    }
+    reject_omissions(query, OMISSIONS)?;
+    let roles = query(ROLE_DEFINITIONS)?.concat();
+    let revocations = query(REVOKED_ROLES)?.concat();
     let directory = private_directory("dump").map_err(|error| error.to_string())?;
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(server.program(program));
@@ -95,20 +134,26 @@ pub(crate) fn dump(
     run("pg_dump", &[sections, role, &arguments].concat())?;
     let list = in_creation_order(&run("pg_restore", &["--list", "archive"])?);
     std::fs::write(directory.path().join("list"), list).map_err(|error| error.to_string())?;
-    let arguments = [
-        "--use-list=list",
-        "--no-owner",
-        "--no-privileges",
-        "--file=-",
-        "archive",
-    ];
-    let mut script = run("pg_restore", &arguments)?;
+    // Owners and privileges matter only if there is another role that a session can assume.
+    let privileges: &[&str] = if roles.is_empty() {
+        &["--no-owner", "--no-privileges"]
+    } else {
+        &[]
+    };
+    let arguments = ["--use-list=list", "--file=-", "archive"];
+    let mut parts = roles;
+    parts.push(run("pg_restore", &[privileges, &arguments].concat())?);
     if with_rows {
-        for row in text_rows(session, STATISTICS)? {
-            script += &format!("{}\n", row[0]);
-        }
+        parts.extend(text_rows(session, STATISTICS)?.concat());
     }
-    Ok(script)
+    parts.extend(revocations);
+    Ok(parts.join("\n"))
+}
+
+/// Returns whether a setup has created a role on the server of `session`.
+pub(crate) fn has_roles(session: &mut DbSession) -> bool {
+    let sql = format!("{CREATED_ROLES} SELECT rolname::text FROM created");
+    text_rows(session, &sql).is_ok_and(|roles| !roles.is_empty())
 }
 
 /// Sorts the indexes and the foreign keys in an archive's table of contents by OID. `pg_dump` sorts
