@@ -34,6 +34,7 @@ mod search_modes;
 mod services;
 mod setup;
 mod shards;
+mod stored_functions;
 mod versions;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod virtual_time;

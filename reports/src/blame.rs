@@ -28,6 +28,9 @@ const LINE_PART_WIDTH: usize = 120;
 /// application's cache instead (see [`has_check`]).
 pub(crate) const CACHED_VALUE: &str = "a value in the cache";
 
+/// The start of the path of a stored function whose source file is unknown, as in `<function claim>`.
+pub const ROUTINE_PATH_PREFIX: &str = "<function ";
+
 /// A pair of statements that is at fault in a violation ([`Blame`]), with the details that a report
 /// shows. Typically these are the *check*, a read whose result went stale, and the *act*, which
 /// relied on that result.
@@ -75,6 +78,9 @@ pub struct StatementView {
     /// statement that relies on it. It is `None` if that line is unknown, or is the same as
     /// `place`.
     pub caller: Option<StackFrame>,
+    /// Whether `place` is [inside a stored function](is_in_routine). `frame` is then the statement
+    /// that has led to that function, and `caller` is the line that has sent it.
+    pub is_in_routine: bool,
     /// The table concerned, if it is known.
     pub table: Option<String>,
     /// The SQL command of the statement, such as `SELECT` or `UPDATE`.
@@ -102,11 +108,21 @@ pub fn has_check(blame: &Blame) -> bool {
         || blame.check.table.is_some()
 }
 
+/// Returns whether a statement is blamed at a line inside a stored function. Such a function runs on
+/// the server, so that line is not on the call stack of the client.
+pub fn is_in_routine(violation: &Violation, blamed: &BlamedStatement) -> bool {
+    let mut stack = violation.stacks.get(&blamed.event).into_iter().flatten();
+    let place = blamed.place.as_ref();
+    place.is_some_and(|place| !stack.any(|call| call.is_in_same_function(place)))
+}
+
 /// Returns whether a stack frame refers to a step of a scenario file (`.toml`) or of an isolation
 /// spec (`.spec`), and not to a line of a program.
 pub(crate) fn is_script_step(call: &StackFrame) -> bool {
     let extension = std::path::Path::new(&call.path).extension();
-    extension.is_some_and(|extension| extension == "toml" || extension == "spec")
+    // A scenario file can also have the source of a stored function.
+    call.function.is_none()
+        && extension.is_some_and(|extension| extension == "toml" || extension == "spec")
 }
 
 impl StatementView {
@@ -127,7 +143,8 @@ impl StatementView {
             event: blamed.event,
             frame,
             place: place.cloned(),
-            caller: blamed.caller.clone().filter(is_elsewhere),
+            caller: caller(violation, blamed).cloned().filter(is_elsewhere),
+            is_in_routine: is_in_routine(violation, blamed),
             table: blamed.table.clone(),
             verb: blamed.verb,
         })
@@ -138,6 +155,17 @@ impl StatementView {
     pub(crate) fn is_at_view(&self) -> bool {
         let place = self.place.as_ref();
         place.is_some_and(|place| place.mention == Mention::Definition)
+    }
+
+    /// Returns the line to annotate in a file. That is `place`, or `caller` if `place` is in a stored
+    /// function whose source file is unknown.
+    pub fn place_in_file(&self) -> Option<&StackFrame> {
+        let place = self.place.as_ref()?;
+        if lacks_file(place) {
+            self.caller.as_ref()
+        } else {
+            Some(place)
+        }
     }
 
     /// Returns whether the statement is shown as blocked or paused.
@@ -231,11 +259,34 @@ pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
         .iter()
         .flat_map(|pair| [&pair.check, &pair.act]);
     let mut places = statements.filter_map(|statement| place(violation, statement));
-    places
+    let chosen = places
         .find(|place| site.line() == Some(place))
         .or(spelled_out)
         .or_else(|| place(violation, &blame.check))
-        .or_else(|| place(violation, &blame.act))
+        .or_else(|| place(violation, &blame.act))?;
+    if lacks_file(chosen) {
+        caller(violation, &blame.act)
+    } else {
+        Some(chosen)
+    }
+}
+
+/// Returns whether a frame is in a stored function whose source file is unknown. Its path is then
+/// a name such as `<function claim>`, which no other tool can open.
+fn lacks_file(frame: &StackFrame) -> bool {
+    frame.path.starts_with(ROUTINE_PATH_PREFIX)
+}
+
+/// Returns the [caller](StatementView::caller) of a statement that is at fault.
+pub fn caller<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'a StackFrame> {
+    let sender = violation
+        .stacks
+        .get(&blamed.event)
+        .and_then(|stack| stack.first());
+    blamed
+        .caller
+        .as_ref()
+        .or(sender.filter(|_| is_in_routine(violation, blamed)))
 }
 
 /// Returns the statements that violate a property which the user has stated, each with its source
@@ -366,6 +417,14 @@ impl BlameView {
             act,
             interference,
         })
+    }
+
+    /// Returns whether the check and the act are one statement, such as an `UPDATE` with a subquery.
+    pub(crate) fn is_one_statement(&self) -> bool {
+        let is_in_routine = self.statements().any(|view| view.is_in_routine);
+        self.has_check
+            && self.check.event == self.act.event
+            && (!is_in_routine || self.check.place == self.act.place)
     }
 
     /// Returns the stale read, unless the value [came from a cache](has_check), and then the

@@ -15,7 +15,7 @@
 //!    = POST /coupons/{code}, twice at once: 201 and 201. One after another: 201 and 409.
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{
@@ -32,6 +32,7 @@ use rowlock_model::{Outcome, Value};
 
 use crate::blame::{BlameView, CACHED_VALUE, StatementView, process, through};
 use crate::finding::error_name;
+use crate::frame::Tone;
 use crate::layout::{pluralize, truncate, width, wrap};
 use crate::shorten::shorten_to_condition;
 use crate::site::Site;
@@ -70,6 +71,8 @@ pub(crate) struct Excerpt<'a> {
 struct Label<'a> {
     frame: &'a StackFrame,
     text: String,
+    /// The numbers of the lines to quote.
+    lines: Vec<u32>,
 }
 
 impl Excerpt<'_> {
@@ -147,12 +150,26 @@ impl Excerpt<'_> {
                 if blames.len() > 1 || blame.kind == BlameKind::Forestalled {
                     role += &format!(" of {}", view.frame.actor);
                 }
+                if view.is_in_routine {
+                    let note = routine_note(view);
+                    if !notes.contains(&note) {
+                        notes.push(note);
+                    }
+                    let text = format!(
+                        "{role}: {}{sequel}",
+                        action_in_routine(violation, blame, view)
+                    );
+                    let lines = frame.excerpt.iter().map(|(number, _)| *number).collect();
+                    labels.push(Label { frame, text, lines });
+                    continue;
+                }
                 if let Some(sql) = view.sql().filter(|sql| !shows_sql(frame, sql, room)) {
                     notes.push(format!("{role}: {}", shorten_to_condition(&sql, SQL_WIDTH)));
                 }
                 notes.extend(library_note(&role, frame));
                 let text = format!("{role}: {}{sequel}", result(violation, view));
-                labels.push(Label { frame, text });
+                let lines = call_lines(frame).map(|(number, _)| *number).collect();
+                labels.push(Label { frame, text, lines });
             }
         }
         (labels, notes)
@@ -167,21 +184,14 @@ impl Excerpt<'_> {
     fn snippet(&self, labels: &[Label<'_>], room: usize) -> Snippet<'static, Annotation<'static>> {
         let known = labels.iter().flat_map(|label| &label.frame.excerpt);
         let known = BTreeMap::from_iter(known.map(|(number, text)| (*number, text.as_str())));
-        let numbers = || labels.iter().map(|label| label.frame.line);
-        let first = numbers().min().unwrap_or(1);
+        let quoted = BTreeSet::from_iter(labels.iter().flat_map(|label| &label.lines).copied());
+        let first = quoted.first().copied().unwrap_or(1);
         let mut source = String::new();
         let mut annotations = Vec::new();
-        let later = labels
-            .iter()
-            .flat_map(|label| call_lines(label.frame).skip(1));
-        let continuations = Vec::from_iter(later.map(|(number, _)| *number));
-        let last = numbers().chain(continuations.iter().copied()).max();
-        for number in first..=last.unwrap_or(first) {
-            // A line whose text is in no frame's excerpt is left empty. It is far from every label,
-            // so the renderer replaces it with `...`.
-            let line = known
-                .get(&number)
-                .map_or(String::new(), |text| truncate(text, room));
+        for number in first..=quoted.last().copied().unwrap_or(first) {
+            // The renderer folds most lines whose text is in no frame's excerpt, but it prints a
+            // single line between two quoted ones.
+            let line = truncate(known.get(&number).unwrap_or(&"..."), room);
             let code = line.trim_start();
             let start = source.len() + line.len() - code.len();
             let length: usize = code.chars().take(MARK_CHARS).map(char::len_utf8).sum();
@@ -193,7 +203,7 @@ impl Excerpt<'_> {
                 };
                 annotations.push(kind.span(start..start + length).label(label.text.clone()));
             }
-            if continuations.contains(&number) {
+            if quoted.contains(&number) && labels.iter().all(|label| label.frame.line != number) {
                 annotations.push(AnnotationKind::Visible.span(start..start + length));
             }
             source += &(line + "\n");
@@ -237,6 +247,40 @@ fn library_note(role: &str, frame: &StackFrame) -> Option<String> {
     // The heading of an excerpt from the library itself already has its line and its function.
     let is_new = through(frame).is_some() || frame.excerpt.is_empty();
     is_new.then(|| format!("the {role} is sent through {place}"))
+}
+
+/// Names the statement of the client that has led to a statement inside a stored function.
+fn routine_note(view: &StatementView) -> String {
+    let mut note = format!("{} sends", view.frame.actor);
+    note.extend(
+        view.sql()
+            .map(|sql| format!(" {}", shorten_to_condition(&sql, SQL_WIDTH))),
+    );
+    note.extend(view.caller.iter().map(|caller| format!(" at {caller}")));
+    note
+}
+
+/// Says what a statement inside a stored function did, as in `updates job`. Only the result of the
+/// whole call is known, so there is no number of rows.
+fn action_in_routine(violation: &Violation, blame: &BlameView, view: &StatementView) -> String {
+    let table = view.table.as_deref().unwrap_or("a table");
+    if view.role == blame.check.role {
+        return format!("reads {table}");
+    }
+    match view.verb {
+        _ if view
+            .frame
+            .outcome
+            .iter()
+            .any(|outcome| outcome.tone != Tone::Done) =>
+        {
+            result(violation, view)
+        }
+        Verb::Insert => format!("inserts into {table}"),
+        Verb::Delete => format!("deletes from {table}"),
+        Verb::Update => format!("updates {table}"),
+        _ => format!("uses {table}"),
+    }
 }
 
 /// Groups labels by their file and function, in the order in which those first appear.

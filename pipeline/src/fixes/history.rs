@@ -10,7 +10,7 @@ use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::{Statement, Token};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
-use rowlock_reports::blame::distinct_place;
+use rowlock_reports::blame::{caller, distinct_place, is_in_routine};
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, Step};
@@ -237,6 +237,8 @@ impl<'a> History<'a> {
         let mut blamed = blames.flat_map(|blame| [&blame.check, &blame.act]);
         let is_sent = |blamed: &&BlamedStatement| blamed.event == sent.event;
         match blamed.find(is_sent) {
+            // A fix changes the statement that the client sends, and not a function that it calls.
+            Some(own) if is_in_routine(self.violation, own) => caller(self.violation, own),
             // The call stack of a script's step is just its line in the scenario file, so only a
             // program's statement needs the line that the blame has chosen.
             Some(own) if sent.site.step.is_none() => {

@@ -140,6 +140,7 @@ impl<'a> Racer<'a> {
     ) -> Racer<'a> {
         let mut explore = options.check.explore.clone();
         explore.allow_programs = true;
+        explore.blames_calls = true;
         explore.limits.states = STATES_MAX;
         explore.granularity = Some(Granularity::Statement);
         let context = RaceContext {

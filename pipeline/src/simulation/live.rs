@@ -173,6 +173,7 @@ impl<'a> Runner<'a> {
         }
         if options.record_traces {
             explorer = explorer.record_traces();
+            explorer = explorer.locate_routines(super::routines::locator(scenario, case));
         }
         let explorer = explorer
             .limits(options.limits.clone())

@@ -16,6 +16,7 @@ pub(crate) mod meter;
 pub(crate) mod next;
 pub(crate) mod permission;
 pub(crate) mod programs;
+mod routines;
 mod stages;
 
 use std::cell::RefCell;
@@ -90,6 +91,9 @@ pub struct ExploreOptions {
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
+    /// Whether a race inside a stored function is reported at the call of that function. A scan needs
+    /// that, because it groups and accepts findings by the lines of the application.
+    pub blames_calls: bool,
     /// Whether a case may run the programs that its file names with `command`, `setup_command` or
     /// `fork`. They run with the privileges of this process. If not, such a case is invalid.
     pub allow_programs: bool,
@@ -261,6 +265,9 @@ fn check_on(
     let mut explorer = explorer.limits(options.limits.clone());
     if options.record_traces {
         explorer = explorer.record_traces();
+    }
+    if !options.blames_calls {
+        explorer = explorer.locate_routines(routines::locator(scenario, case));
     }
     if options.programs.wakeups.is_some() {
         explorer = explorer.of_lasting_workers();

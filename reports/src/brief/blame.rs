@@ -55,7 +55,7 @@ pub(crate) fn render(
                 |line: &String| format!("{:INDENT$}  {}", "", paint(options.palette.warn, line));
             lines.extend(words.iter().map(indented));
         }
-        if blame.has_check && blame.act.event == blame.check.event {
+        if blame.is_one_statement() {
             lines.push(role(&blame.act, options) + "the same statement");
         } else {
             let remark = match blame.kind {

@@ -50,7 +50,7 @@ impl Annotation {
         let mut all = vec![self];
         for blame in violation.map_or_else(Vec::new, BlameView::all) {
             for own in blame.statements() {
-                let Some(place) = &own.place else {
+                let Some(place) = own.place_in_file() else {
                     continue;
                 };
                 let file = Some(place.path.clone());

@@ -109,7 +109,7 @@ fn rule(violation: &Violation) -> String {
 /// Returns the SARIF location of a statement that is blamed for a violation, such as a stale read,
 /// with a message that describes the statement. Returns `None` if its source line is unknown.
 fn blamed_location(blamed: &StatementView, resolve: Resolver<'_>) -> Option<Value> {
-    let place = blamed.place.as_ref()?;
+    let place = blamed.place_in_file()?;
     let mut found = location(&place.path, Some(place.line as usize), resolve)?;
     found["message"] = message(&blamed.line());
     Some(found)

@@ -64,6 +64,7 @@ fn statement(view: &View<'_>, blamed: &StatementView) -> Markup {
             }
             @if let Some(statement) = &frame.statement {
                 @let sql = without_qualifiers(&one_line(&statement.sql));
+                @if blamed.is_in_routine { p.muted { "The function runs as part of this statement:" } }
                 pre.sql { (text::sql(&shorten(&sql, STATEMENT_WIDTH))) }
                 @if !statement.args.is_empty() {
                     p.muted {

@@ -5,6 +5,7 @@
 //! holds its values. Consumers keep the images alive, so no address is reused.
 
 use std::fmt;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -158,6 +159,32 @@ pub enum TraceEvent {
     Deadlock(Rc<ServerState>),
     /// Rows were changed by an operation that is not traced.
     Untraced(&'static str),
+    /// A statement inside a stored function began. The session's events belong to that statement
+    /// until the matching [`LeftRoutine`](Self::LeftRoutine), which follows in the same step. A call
+    /// that is resumed after a wait enters its earlier statements again.
+    EnteredRoutine(Arc<RoutineStatement>),
+    /// The innermost statement that the session had [entered](Self::EnteredRoutine) stopped running.
+    LeftRoutine {
+        /// Whether the statement finished. Otherwise it failed, is blocked or was paused.
+        is_complete: bool,
+    },
+}
+
+/// An SQL statement in the body of a stored function or procedure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoutineStatement {
+    /// The bytes of `body` that hold the statement. For dynamic SQL, they hold the expression that
+    /// yields its text.
+    pub span: Range<usize>,
+    /// If `span` has only a name, as in `EXECUTE query`, the bytes of `body` that hold the nearest
+    /// earlier definition of that name.
+    pub definition: Option<Range<usize>>,
+    /// The schema of the function.
+    pub schema: Arc<str>,
+    /// The name of the function.
+    pub name: Arc<str>,
+    /// The source text of the function's body, without its quotes.
+    pub body: Arc<str>,
 }
 
 /// A row to which the action of a foreign key applies.

@@ -98,6 +98,7 @@ pub struct Explorer {
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
+    pub(crate) routine_locator: Option<crate::recorder::stacks::RoutineLocator>,
     pub(crate) spawner: Option<Rc<dyn Spawner>>,
 }
 
@@ -178,6 +179,7 @@ impl Explorer {
             plan_share: None,
             records_traces: false,
             locator: None,
+            routine_locator: None,
             spawner: None,
         }
     }
@@ -654,6 +656,7 @@ impl Explorer {
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,
                 locator: self.locator,
+                routine_locator: self.routine_locator.clone(),
                 plan: None,
                 parallelism,
             })),
@@ -781,6 +784,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
+    pub(crate) routine_locator: Option<crate::recorder::stacks::RoutineLocator>,
     /// The alternative query plan that is being explored, or `None` if all statements use their
     /// default plans.
     pub(crate) plan: Option<PlanChoice>,

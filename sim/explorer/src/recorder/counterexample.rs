@@ -10,7 +10,7 @@ use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
 
 use super::tables::without_sessions;
-use super::{PropertyInput, Recorder, Rerun};
+use super::{InnerBlame, PropertyInput, Recorder, Rerun};
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
@@ -77,8 +77,9 @@ impl ActiveExploration {
             kind: finding.kind,
             subjects: telling_subjects(finding).cloned().collect(),
         });
+        let mut inner_blame = Vec::new();
         self.seeking(sought, |run| {
-            run.record(violation, window_start);
+            inner_blame = run.record(violation, window_start);
             // Collecting the stacks can start a program again. The time limit is suspended
             // meanwhile, so that it does not interrupt the recording of a trace.
             interrupt::suspended(|| run.add_stacks(violation));
@@ -86,15 +87,25 @@ impl ActiveExploration {
             // several similar queries is the stale check.
             let mut frames = violation.stacks.values().flatten();
             if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
-                run.record(violation, window_start);
+                inner_blame = run.record(violation, window_start);
             }
             interrupt::suspended(|| run.add_timeouts(violation));
         });
         violation.place_blame(self.global.db.dialect());
+        if let Some(locator) = &self.routine_locator {
+            for (blame, inner) in violation.blame.iter_mut().zip(inner_blame) {
+                inner.place(blame, &**locator);
+            }
+        }
     }
 
-    /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
-    fn record(&mut self, violation: &mut Violation, window_start: Option<&WindowStart>) {
+    /// Adds the trace to a counterexample, unless the replay does not repeat it exactly. Returns
+    /// the statements inside stored functions that each pair of blamed statements stands for.
+    fn record(
+        &mut self,
+        violation: &mut Violation,
+        window_start: Option<&WindowStart>,
+    ) -> Vec<InnerBlame> {
         let schedule = &violation.schedule;
         let mut recorder = self.global.start_recording();
         recorder.evidence.window_start = window_start.cloned();
@@ -108,10 +119,10 @@ impl ActiveExploration {
             .ok()
             .filter(|r| r.schedule.events == schedule.events)
         else {
-            return;
+            return Vec::new();
         };
         if interrupt::is_pending() {
-            return;
+            return Vec::new();
         }
         violation.trace = replayed.trace;
         // A replay does not detect a violation of liveness.
@@ -124,9 +135,12 @@ impl ActiveExploration {
             if let Some(contrast) = &replayed.contrast {
                 contrast.add_to(violation);
             }
-        } else if let Some(trace) = &mut violation.trace {
+            return replayed.inner_blame;
+        }
+        if let Some(trace) = &mut violation.trace {
             trace.cause = Cause::default();
         }
+        Vec::new()
     }
 }
 
@@ -172,11 +186,12 @@ impl GlobalState {
             events: &replayed.schedule.events,
             marks: &marks,
         });
-        let (trace, steps, blame) = recorder.explain(last, sessions, input.zip(rerun));
+        let (trace, found) = recorder.explain(last, sessions, input.zip(rerun));
         replayed.trace = Some(Box::new(trace));
-        replayed.blame = blame;
-        if !steps.is_empty() {
-            replayed.relevant_events = steps;
+        replayed.blame = found.blame;
+        replayed.inner_blame = found.inner_blame;
+        if !found.steps.is_empty() {
+            replayed.relevant_events = found.steps.into_iter().collect();
         }
     }
 

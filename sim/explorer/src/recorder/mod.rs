@@ -18,12 +18,11 @@ use std::collections::BTreeSet;
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Guarantee;
-use rowlock_model::blame::Blame;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 
-pub(crate) use self::cause::start_of;
-use self::cause::{Accesses, Evidence, PropertyInput, Server, SideEffects};
+use self::cause::{Accesses, Derivation, Evidence, PropertyInput, RoutineLog, Server, SideEffects};
+pub(crate) use self::cause::{InnerBlame, start_of};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
@@ -54,6 +53,7 @@ pub struct Recorder {
     /// The indexes of the steps that start a statement which uses no user table, sequence or lock,
     /// such as one that only reads a setting. They become [`Trace::local_steps`].
     local_steps: Vec<usize>,
+    routines: RoutineLog,
     pub(crate) side_effects: SideEffects,
     /// The explorer's state before each step, if a violation is to be explained.
     pub(crate) marks: Vec<GlobalMark>,
@@ -79,6 +79,7 @@ impl Recorder {
                 _ => {}
             }
         }
+        self.routines.add(step, events);
         self.history.add(&join_updates(events), 0);
     }
 
@@ -126,7 +127,7 @@ impl Recorder {
         mut last: BoxedEngine,
         sessions: Vec<(SessionId, String)>,
         violation: Option<(PropertyInput, Rerun<'_>)>,
-    ) -> (Trace, Vec<usize>, Vec<Blame>) {
+    ) -> (Trace, Derivation) {
         let tables = Tables::identify(&mut last, self.states.last());
         let mut trace = Trace {
             sessions,
@@ -150,12 +151,14 @@ impl Recorder {
                 let simulated = Some((&mut rerun, &self.side_effects));
                 let mut found = cause::derive(&input, self.evidence, &trace, &log, simulated);
                 found.steps.extend(steps_of_jobs);
+                let inner = |blame| self.routines.find(blame, &found.cause, &log);
+                found.inner_blame = found.blame.iter().map(inner).collect();
                 found
             });
         let involved = found.as_ref().map(|found| &found.tables);
         trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);
-        let found = found.unwrap_or_default();
-        trace.cause = found.cause;
-        (trace, found.steps.into_iter().collect(), found.blame)
+        let mut found = found.unwrap_or_default();
+        trace.cause = std::mem::take(&mut found.cause);
+        (trace, found)
     }
 }

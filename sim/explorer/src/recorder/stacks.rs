@@ -1,5 +1,8 @@
 //! Finds the places from which the processes sent the statements of a counterexample.
 
+use std::rc::Rc;
+
+use rowlock_engine::trace::RoutineStatement;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
@@ -9,7 +12,22 @@ use crate::program::ProcessSpec;
 /// Returns the frame for a file and a line of Rust code, if they are the user's own.
 pub(crate) type Locator = fn(&str, u32) -> Option<StackFrame>;
 
+/// Returns the frame for a statement inside a stored function.
+pub(crate) type RoutineLocator = Rc<dyn Fn(&RoutineStatement) -> Option<StackFrame>>;
+
 impl Explorer {
+    /// Makes [`record_traces`](Self::record_traces) blame the statements inside a stored function
+    /// instead of the call of that function. `locator` returns the source line of such a statement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn locate_routines(
+        mut self,
+        locator: impl Fn(&RoutineStatement) -> Option<StackFrame> + 'static,
+    ) -> Explorer {
+        self.routine_locator = Some(Rc::new(locator));
+        self
+    }
+
     /// Makes [`record_traces`](Self::record_traces) also record the source line of each call that
     /// Rust code makes on a session. `locator` converts a file and a line into a stack frame, or
     /// returns `None` for code that is not the user's.

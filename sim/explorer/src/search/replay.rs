@@ -33,6 +33,8 @@ pub struct ReplayResult {
     /// the replay had a [`Recorder`], and their source locations and signatures are not filled in
     /// yet.
     pub blame: Vec<Blame>,
+    /// For each pair in `blame`, the statements inside stored functions that it stands for.
+    pub(crate) inner_blame: Vec<crate::recorder::InnerBlame>,
     /// The status of each HTTP response, with the target if it is a redirect, in the order of the
     /// processes. See [`Violation::answers`].
     pub answers: Vec<String>,

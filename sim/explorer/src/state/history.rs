@@ -398,6 +398,8 @@ impl HistoryState {
             | TraceEvent::Routed(_)
             | TraceEvent::RandomDraw(_)
             | TraceEvent::Cascade(_)
+            | TraceEvent::EnteredRoutine(_)
+            | TraceEvent::LeftRoutine { .. }
             | TraceEvent::Deadlock(_)
             | TraceEvent::Untraced(_) => {}
         }

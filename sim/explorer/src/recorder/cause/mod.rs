@@ -18,6 +18,7 @@
 //! * `blame` and `act` derive two statements from the facts: the *check*, whose result went stale,
 //!   and the *act*, which relied on that result. If there is no such pair, `interruption` looks for
 //!   a write after which the process must not be interrupted.
+//! * `routines` finds the check and the act inside a stored function that a blamed statement calls.
 
 mod accesses;
 mod act;
@@ -30,6 +31,7 @@ mod pooler;
 mod races;
 mod rebuild;
 mod results;
+mod routines;
 mod upgrade;
 mod waits;
 
@@ -49,6 +51,8 @@ use rowlock_oracle::Differences;
 use self::accesses::Write;
 pub(super) use self::accesses::{Accesses, Server};
 pub(super) use self::jobs::focus;
+pub(crate) use self::routines::InnerBlame;
+pub(super) use self::routines::RoutineLog;
 use super::reorder::Rerun;
 
 /// The data or events that the violated property has examined. The search for the cause of the
@@ -120,6 +124,8 @@ pub(crate) struct SideEffects {
 pub(super) struct Derivation {
     pub(super) cause: Cause,
     pub(super) blame: Vec<Blame>,
+    /// For each pair in `blame`, the statements inside stored functions that it stands for.
+    pub(super) inner_blame: Vec<InnerBlame>,
     /// Whether the run has another stale read that could be the real cause, besides the one that
     /// `cause` names. No statements are blamed in that case.
     is_ambiguous: bool,

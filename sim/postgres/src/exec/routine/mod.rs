@@ -31,11 +31,13 @@ mod raise;
 mod result;
 mod step;
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::dataflow::ResultUse;
 use rowlock_engine::interrupt;
+use rowlock_engine::trace::{RoutineStatement, TraceEvent};
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Notice, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::nesting::with_room;
@@ -43,6 +45,7 @@ use rowlock_sql_postgres::nesting::with_room;
 pub(crate) use self::control::tag_in_function;
 pub(crate) use self::frame::State;
 use rowlock_sql_postgres::parse::Statement;
+use rowlock_sql_postgres::parse::plpgsql::Fragment;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
 use rowlock_sql_postgres::plan::query::OutputColumn;
@@ -114,6 +117,31 @@ enum SnapshotMode {
     Own,
     /// The calling query's (stable and immutable functions).
     Caller,
+}
+
+/// The place of a statement in its function. See [`RoutineStatement`] for the ranges.
+struct Origin<'r> {
+    routine: &'r Routine,
+    span: Range<usize>,
+    definition: Option<Range<usize>>,
+}
+
+impl<'r> Origin<'r> {
+    fn of_statement(routine: &'r Routine, statement: &Statement) -> Origin<'r> {
+        Origin {
+            routine,
+            span: statement.offset..statement.end,
+            definition: None,
+        }
+    }
+
+    fn of_fragment(routine: &'r Routine, fragment: &Fragment) -> Origin<'r> {
+        Origin {
+            routine,
+            span: fragment.span.clone(),
+            definition: fragment.definition.clone(),
+        }
+    }
 }
 
 impl Exec<'_> {
@@ -404,7 +432,8 @@ impl Exec<'_> {
         let mut first = None;
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
-            self.run_nested_plan(planned, args, snapshot_mode(routine), &mut |_, row| {
+            let origin = Origin::of_statement(routine, &statements[i]);
+            self.run_nested_plan(planned, args, origin, &mut |_, row| {
                 if last && first.is_none() {
                     first = Some(row);
                 }
@@ -434,7 +463,8 @@ impl Exec<'_> {
         let mut rows = Vec::new();
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
-            self.run_nested_plan(planned, args, snapshot_mode(routine), &mut |_, row| {
+            let origin = Origin::of_statement(routine, &statements[i]);
+            self.run_nested_plan(planned, args, origin, &mut |_, row| {
                 if last {
                     rows.push(row);
                 }
@@ -560,6 +590,36 @@ impl Exec<'_> {
 
     /// Runs a statement of a function. Returns the number of rows affected or returned.
     fn run_nested_plan(
+        &mut self,
+        planned: &Planned,
+        params: &[Value],
+        origin: Origin<'_>,
+        sink: RowSink<'_>,
+    ) -> Result<u64, Stop> {
+        let routine = origin.routine;
+        // A `DO` block is not stored. Its text is part of the statement that runs it.
+        let is_traced = self.store.is_traced() && routine.id.0 != 0;
+        if is_traced {
+            let entered = TraceEvent::EnteredRoutine(Arc::new(RoutineStatement {
+                span: origin.span,
+                definition: origin.definition,
+                schema: Arc::clone(&routine.schema),
+                name: Arc::clone(&routine.name),
+                body: Arc::clone(&routine.source),
+            }));
+            self.store.world.trace.push(self.session, entered);
+        }
+        let result = self.execute_nested_plan(planned, params, snapshot_mode(routine), sink);
+        if is_traced {
+            let left = TraceEvent::LeftRoutine {
+                is_complete: result.is_ok(),
+            };
+            self.store.world.trace.push(self.session, left);
+        }
+        result
+    }
+
+    fn execute_nested_plan(
         &mut self,
         planned: &Planned,
         params: &[Value],

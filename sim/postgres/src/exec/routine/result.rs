@@ -10,8 +10,8 @@ use rowlock_sql_postgres::plan::routine::{Returns, Routine};
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::types::composite::RowType;
 
+use super::Origin;
 use super::frame::{Datum, Frame, Record};
-use super::snapshot_mode;
 use super::step::TypedValue;
 use crate::exec::{Exec, Flow, Stop};
 
@@ -179,7 +179,7 @@ impl Exec<'_> {
         self.run_nested_plan(
             &planned,
             &values,
-            snapshot_mode(frame.routine),
+            Origin::of_fragment(frame.routine, rows.fragment()),
             &mut |_, row| {
                 found.push(row);
                 Ok(Flow::Continue)

@@ -19,7 +19,7 @@ use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
 
 use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns, shared_columns};
-use super::{Planned, snapshot_mode};
+use super::{Origin, Planned};
 use crate::exec::{Exec, Flow, Stop};
 
 /// The number of rows that a query loop fetches in its first batch and in later batches.
@@ -497,7 +497,7 @@ impl Exec<'_> {
     ) -> Result<Control, Stop> {
         let (planned, values) = self.rows_plan(frame, rows)?;
         let columns = shared_columns(&planned.plan.columns);
-        let mode = snapshot_mode(frame.routine);
+        let origin = Origin::of_fragment(frame.routine, rows.fragment());
         let mut left = Control::Next;
         let mut any = false;
         let mut fetched: Vec<Row> = Vec::new();
@@ -515,7 +515,7 @@ impl Exec<'_> {
                 }
                 Ok(Flow::Continue)
             };
-        self.run_nested_plan(&planned, &values, mode, &mut |exec, row| {
+        self.run_nested_plan(&planned, &values, origin, &mut |exec, row| {
             fetched.push(row);
             if fetched.len() < batch_size {
                 return Ok(Flow::Continue);
@@ -548,6 +548,7 @@ impl Exec<'_> {
         into: Option<&Into>,
     ) -> Result<(), Stop> {
         let (planned, values) = self.plan_fragment(frame, text)?;
+        let origin = Origin::of_fragment(frame.routine, text);
         let writes = matches!(planned.plan.kind, PlanKind::Write(_));
         let Some(into) = into else {
             if !planned.plan.columns.is_empty() {
@@ -555,9 +556,8 @@ impl Exec<'_> {
                     DbError::postgres("42601", "query has no destination for result data").into(),
                 );
             }
-            let mode = snapshot_mode(frame.routine);
             let count =
-                self.run_nested_plan(&planned, &values, mode, &mut |_, _| Ok(Flow::Continue))?;
+                self.run_nested_plan(&planned, &values, origin, &mut |_, _| Ok(Flow::Continue))?;
             // A utility statement, such as `LOCK TABLE` or a schema change, leaves `FOUND` unchanged.
             if matches!(planned.plan.kind, PlanKind::Query(_) | PlanKind::Write(_)) {
                 frame.set_found(count > 0);
@@ -567,7 +567,7 @@ impl Exec<'_> {
         };
         let strict = into.strict || writes;
         let max_rows = if strict { 2 } else { 1 };
-        let rows = self.fetch(frame, &planned, &values, max_rows)?;
+        let rows = self.fetch(origin, &planned, &values, max_rows)?;
         if rows.len() > 1 && strict {
             return Err(DbError::postgres("P0003", "query returned more than one row").into());
         }
@@ -583,25 +583,20 @@ impl Exec<'_> {
     /// Executes a statement and stops it once it has returned `most` rows.
     fn fetch(
         &mut self,
-        frame: &Frame<'_>,
+        origin: Origin<'_>,
         planned: &Planned,
         values: &[Value],
         max_rows: usize,
     ) -> Result<Vec<Row>, Stop> {
         let mut rows = Vec::new();
-        self.run_nested_plan(
-            planned,
-            values,
-            snapshot_mode(frame.routine),
-            &mut |_, row| {
-                rows.push(row);
-                Ok(if rows.len() >= max_rows {
-                    Flow::Done
-                } else {
-                    Flow::Continue
-                })
-            },
-        )?;
+        self.run_nested_plan(planned, values, origin, &mut |_, row| {
+            rows.push(row);
+            Ok(if rows.len() >= max_rows {
+                Flow::Done
+            } else {
+                Flow::Continue
+            })
+        })?;
         Ok(rows)
     }
 
@@ -613,14 +608,14 @@ impl Exec<'_> {
         using: &[Fragment],
     ) -> Result<(), Stop> {
         let (planned, values) = self.plan_dynamic(frame, command, using)?;
+        let origin = Origin::of_fragment(frame.routine, command);
         let Some(into) = into else {
-            let mode = snapshot_mode(frame.routine);
             let count =
-                self.run_nested_plan(&planned, &values, mode, &mut |_, _| Ok(Flow::Continue))?;
+                self.run_nested_plan(&planned, &values, origin, &mut |_, _| Ok(Flow::Continue))?;
             frame.state.row_count = count;
             return Ok(());
         };
-        let rows = self.fetch(frame, &planned, &values, usize::MAX)?;
+        let rows = self.fetch(origin, &planned, &values, usize::MAX)?;
         if rows.len() > 1 && into.strict {
             return Err(DbError::postgres("P0003", "query returned more than one row").into());
         }
@@ -688,7 +683,7 @@ impl Exec<'_> {
         let owner = Some(frame.routine.id).filter(|id| id.0 != 0);
         let planned = self.plan_body_statement(&text.sql, (&variables, &types, &values), owner)?;
         // The server compiles a function separately for each trigger and list of argument types.
-        let copy = (text.position, &frame.trigger, &types[..frame.arg_count]);
+        let copy = (text.span.end, &frame.trigger, &types[..frame.arg_count]);
         self.check_field_types(&planned, &copy)?;
         Ok((planned, values))
     }
@@ -700,7 +695,8 @@ impl Exec<'_> {
         sink: super::RowSink<'_>,
     ) -> Result<(u64, Rc<Planned>), Stop> {
         let (planned, values) = self.plan_fragment(frame, text)?;
-        let count = self.run_nested_plan(&planned, &values, snapshot_mode(frame.routine), sink)?;
+        let origin = Origin::of_fragment(frame.routine, text);
+        let count = self.run_nested_plan(&planned, &values, origin, sink)?;
         Ok((count, planned))
     }
 
@@ -775,7 +771,8 @@ impl Exec<'_> {
             let value = self.evaluate(expr, &[], outer)?;
             return Ok(TypedValue { value, ty });
         }
-        let rows = self.fetch(frame, &planned, &values, 2)?;
+        let origin = Origin::of_fragment(frame.routine, text);
+        let rows = self.fetch(origin, &planned, &values, 2)?;
         if rows.len() > 1 {
             let display_text = text.strip_prefix("SELECT ").unwrap_or(text);
             return Err(DbError::postgres(

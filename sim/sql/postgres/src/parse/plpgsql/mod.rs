@@ -3,7 +3,7 @@
 //! Embedded expressions and SQL statements are kept as text. They are analyzed when they first run,
 //! with the variables that are in scope then.
 
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use sqlparser::ast::DataType;
@@ -20,8 +20,11 @@ pub use parse::parse;
 pub struct Fragment {
     /// The text of the statement.
     pub sql: Arc<str>,
-    /// An offset in the body at or after its end, which tells apart statements with equal text.
-    pub position: usize,
+    /// The bytes of the body from which the text was taken.
+    pub span: Range<usize>,
+    /// If the text is only the name of a variable or a cursor, the bytes of the body that hold the
+    /// nearest earlier assignment to that variable, or the query of that cursor.
+    pub definition: Option<Range<usize>>,
 }
 
 impl Deref for Fragment {
@@ -120,6 +123,14 @@ pub enum RowSource {
     Query(Fragment),
     /// `EXECUTE .. USING`.
     Execute(Fragment, Vec<Fragment>),
+}
+
+impl RowSource {
+    /// Returns the query, or the expression that yields its text.
+    pub fn fragment(&self) -> &Fragment {
+        let (RowSource::Query(fragment) | RowSource::Execute(fragment, _)) = self;
+        fragment
+    }
 }
 
 /// `RAISE`.

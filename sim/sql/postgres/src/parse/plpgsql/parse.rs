@@ -1,5 +1,7 @@
 //! The recursive descent parser for PL/pgSQL bodies.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_engine::{interrupt, stack};
@@ -30,6 +32,8 @@ fn parse_body(text: &str) -> Result<Block, DbError> {
     let mut reader = BodyParser {
         tokens: Tokens::new(text, &all, None),
         cursors: Vec::new(),
+        last_span: 0..0,
+        definitions: BTreeMap::new(),
     };
     if reader.tokens.peek() == Some(&Token::Sharp) {
         return reader.unsupported("a compiler option of plpgsql");
@@ -45,6 +49,10 @@ struct BodyParser<'t> {
     tokens: Tokens<'t>,
     /// The declared cursors with their queries.
     cursors: Vec<(Arc<str>, Arc<str>)>,
+    /// The bytes of the body that hold the SQL statement or expression that was parsed last.
+    last_span: Range<usize>,
+    /// The latest [definition](Fragment::definition) of each variable and cursor.
+    definitions: BTreeMap<Arc<str>, Range<usize>>,
 }
 
 /// The keywords and tokens that end a SQL fragment when they appear outside parentheses.
@@ -65,10 +73,19 @@ impl BodyParser<'_> {
 
     /// Returns the fragment for a statement or an expression that has just been parsed.
     fn fragment(&self, sql: &str) -> Fragment {
+        let span = self.last_span.clone();
+        let name = fold_case(self.tokens.slice(span.start, span.end));
         Fragment {
             sql: sql.into(),
-            position: self.tokens.position(),
+            span,
+            definition: self.definitions.get(&name).cloned(),
         }
+    }
+
+    /// Records the text that has just been parsed as the definition of a variable or a cursor.
+    fn define(&mut self, name: &Arc<str>) {
+        self.definitions
+            .insert(Arc::clone(name), self.last_span.clone());
     }
 
     /// Parses an optional `<<label>>`.
@@ -151,6 +168,7 @@ impl BodyParser<'_> {
         }
         let query = self.text_until(&STATEMENT_END)?;
         self.tokens.expect(&Token::SemiColon)?;
+        self.define(&name);
         self.cursors.push((name, query));
         Ok(true)
     }
@@ -187,6 +205,7 @@ impl BodyParser<'_> {
             || self.tokens.eat(&Token::Eq)
         {
             declaration.default = Some(self.expression(&STATEMENT_END)?);
+            self.define(&declaration.name);
         }
         self.tokens.expect(&Token::SemiColon)?;
         Ok(declaration)
@@ -351,6 +370,9 @@ impl BodyParser<'_> {
         self.tokens.advance();
         let value = self.expression(&STATEMENT_END)?;
         self.tokens.expect(&Token::SemiColon)?;
+        if let Target::Variable(name) = &target {
+            self.define(name);
+        }
         Ok(Stmt::Assign(target, value))
     }
 
@@ -856,6 +878,7 @@ impl BodyParser<'_> {
             self.tokens.advance();
         }
         let end = self.tokens.last_end();
+        self.last_span = start..end;
         self.tokens.expect(&Token::SemiColon)?;
         let text: Arc<str> = match cut {
             None => self.tokens.slice(start, end).into(),
@@ -903,7 +926,8 @@ impl BodyParser<'_> {
         if !any {
             return Err(self.tokens.syntax_error());
         }
-        Ok(self.tokens.slice(start, self.tokens.last_end()).into())
+        self.last_span = start..self.tokens.last_end();
+        Ok(self.tokens.slice(start, self.last_span.end).into())
     }
 }
 
