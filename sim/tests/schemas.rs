@@ -114,6 +114,18 @@ fn every_way_to_reach_a_function_that_is_not_modeled_is_unsupported() {
 }
 
 #[test]
+fn a_function_keeps_its_owner_when_it_becomes_a_definer() {
+    let db = load(
+        "CREATE ROLE reader; CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1';
+        CREATE FUNCTION g() RETURNS bool LANGUAGE sql AS 'SELECT true';
+        CREATE DOMAIN d AS int CHECK (g()); ALTER FUNCTION g() OWNER TO reader;
+        ALTER FUNCTION f() OWNER TO reader; ALTER FUNCTION f() SECURITY DEFINER",
+    )
+    .unwrap();
+    check(&db, "SELECT f() => unsupported: function f");
+}
+
+#[test]
 fn a_setup_with_an_invalid_function_fails_as_on_a_server() {
     let create = "CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE '%'; END $$";
     assert_eq!(

@@ -196,8 +196,8 @@ impl Exec<'_> {
             Ddl::SetOwner {
                 table,
                 role,
-                definers,
-            } => self.set_owner(role, table.as_deref(), definers)?,
+                routines,
+            } => self.set_owner(role, table.as_deref(), routines)?,
             Ddl::CreateDomain(domain) => self.create_domain(domain)?,
             Ddl::Refresh { table, fill } => return self.refresh(table.id, fill.as_deref()),
             Ddl::RenameIndex { table, from, to } => self.rename_index(table.id, from, to)?,

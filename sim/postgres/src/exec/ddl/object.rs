@@ -134,13 +134,13 @@ impl Exec<'_> {
     }
 
     /// Executes `OWNER TO`. Objects are modeled as belonging to a superuser, so any other owner is
-    /// recorded as an unmodeled privilege. A view, or one of the `SECURITY DEFINER` functions
-    /// `definers`, would run with the privileges of that owner, so every use becomes unsupported.
+    /// recorded as an unmodeled privilege. A view, or a `SECURITY DEFINER` function among
+    /// `routines`, would run with the privileges of that owner, so every use becomes unsupported.
     pub(super) fn set_owner(
         &mut self,
         role: &str,
         table: Option<&Table>,
-        definers: &[Arc<Routine>],
+        routines: &[Arc<Routine>],
     ) -> Result<(), Stop> {
         if is_initial_owner(role) || self.schema.is_superuser(role) {
             return Ok(());
@@ -149,7 +149,9 @@ impl Exec<'_> {
             return Err(errors::undefined_role(role).into());
         }
         let view = table.filter(|table| table.view.is_some());
-        if (view.is_some() || !definers.is_empty()) && !self.schema.is_loading() {
+        if (view.is_some() || routines.iter().any(|routine| routine.security_definer))
+            && !self.schema.is_loading()
+        {
             let feature = "a view or SECURITY DEFINER function that a non-superuser owns";
             return Err(DbError::unsupported(feature, None).into());
         }
@@ -160,11 +162,17 @@ impl Exec<'_> {
             view.unmodeled.push(Arc::new(object));
             self.edit(Edit::Table(Arc::new(view)));
         }
-        for routine in definers {
-            self.alter_routine(&Routine {
+        for routine in routines {
+            let owned = Routine {
                 has_ordinary_owner: true,
                 ..Routine::clone(routine)
-            })?;
+            };
+            if owned.security_definer {
+                self.alter_routine(&owned)?;
+            } else {
+                // The expressions that call the function behave as before, so they keep their copy of it.
+                self.edit(Edit::Routine(Arc::new(owned)));
+            }
         }
         let description = format!("objects that {role} owns");
         let object = Unmodeled::new(ObjectKind::Privileges, role, &description, "ownership");

@@ -515,9 +515,7 @@ impl Binder<'_> {
             steps.push(Ddl::SetOwner {
                 table,
                 role: Arc::clone(role),
-                definers: routines
-                    .filter(|routine| routine.security_definer)
-                    .collect(),
+                routines: routines.collect(),
             });
         }
         Ok(Ddl::Group(steps))

@@ -188,8 +188,8 @@ pub enum Ddl {
         table: Option<Arc<Table>>,
         /// The new owner.
         role: Arc<str>,
-        /// The `SECURITY DEFINER` functions that have the name of the object.
-        definers: Vec<Arc<Routine>>,
+        /// The functions that have the name of the object.
+        routines: Vec<Arc<Routine>>,
     },
     /// `ALTER TYPE .. RENAME TO`, with the new catalog entry.
     RenameEnum(EnumType),

@@ -123,8 +123,8 @@ pub struct Routine {
     pub search_path: Option<Arc<str>>,
     /// `SECURITY DEFINER`: the function runs with the privileges of its owner.
     pub security_definer: bool,
-    /// Whether the function has been given to a role that is not a superuser while it was
-    /// `SECURITY DEFINER`. The privileges of such an owner are not modeled.
+    /// Whether the function has been given to a role that is not a superuser. The privileges of such
+    /// an owner are not modeled, which matters if the function is or becomes `SECURITY DEFINER`.
     pub has_ordinary_owner: bool,
     /// The body as text.
     pub source: Arc<str>,
