@@ -348,6 +348,14 @@ fn names_that_scenarios_reject_are_rejected() {
 }
 
 #[test]
+fn a_bound_that_is_not_written_leaves_no_empty_header() {
+    let text = "rowlock schedule 1\ndatabase: postgres\nisolation: read committed\n\nevents\n";
+    let mut file = ScheduleFile::parse(Source::new("x", text)).unwrap();
+    file.bounds.max_delay_ms = 1;
+    assert_eq!(file.to_string(), text);
+}
+
+#[test]
 fn names_from_rust_code_become_distinct_labels() {
     let text = |a: &str, b: &str| {
         format!(

@@ -38,8 +38,9 @@ impl fmt::Display for ScheduleFile {
         }
         writeln!(f, "database: {}", self.database_name())?;
         writeln!(f, "isolation: {}", self.isolation)?;
-        if self.bounds != Bounds::default() {
-            writeln!(f, "bounds: {}", bounds(&self.bounds))?;
+        let bounds = bounds(&self.bounds);
+        if !bounds.is_empty() {
+            writeln!(f, "bounds: {bounds}")?;
         }
         if self.granularity != Granularity::Statement {
             writeln!(f, "granularity: {}", self.granularity)?;
