@@ -212,9 +212,8 @@ pub(crate) struct CheckOptions {
     /// result says what was checked [default: 20000, or 30000 with all kinds of faults]
     #[arg(long, value_name = "STEPS")]
     pub(crate) budget: Option<rowlock_pipeline::Budget>,
-    /// Repeat only the random runs in which a bug of a program was found. The report of that bug
-    /// gives the whole command
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
+    /// Run only this series of episodes and no search, for Rowlock's own tests of the episodes
+    #[arg(long, hide = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) only_series: Option<u32>,
     /// Try N random orders of the statements instead of all orders. Use this if a complete search
     /// takes too long; it can miss bugs
@@ -259,6 +258,14 @@ pub(crate) struct CheckOptions {
     #[arg(long, hide = true)]
     #[serde(skip)]
     pub(crate) draw: bool,
+    /// Name that distinguishes this check among those of a project's tests, for its saved orders
+    #[arg(long, hide = true, value_name = "NAME")]
+    #[serde(skip)]
+    pub(crate) test_name: Option<String>,
+    /// Keep a regression file for the check that --test-name names
+    #[arg(long, hide = true, requires = "test_name")]
+    #[serde(skip)]
+    pub(crate) expects_pass: bool,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) limits: Limits,

@@ -12,6 +12,7 @@ use rowlock_pipeline::report::HtmlReport;
 use rowlock_pipeline::report::policy::{FailOn, Policy};
 use rowlock_pipeline::run::{
     CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
+    TestCheck,
 };
 use rowlock_pipeline::settings::Settings;
 use rowlock_pipeline::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Threads};
@@ -79,6 +80,26 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
 }
 
 impl Check {
+    /// Like [`from_args`](Self::from_args), for a command that both searches and reports. Such a
+    /// command can replay a saved order, and prints its own arguments for that purpose.
+    pub(crate) fn with_replays(
+        args: args::CheckOptions,
+        allow_programs: bool,
+    ) -> Result<Check, Failure> {
+        let project = args.findings.directory().to_owned();
+        let test = args
+            .test_name
+            .as_ref()
+            .map(|name| TestCheck::new(name, &project, args.expects_pass));
+        let mut check = Check::from_args(args, allow_programs)?;
+        let arguments = std::env::args_os().skip(1);
+        check.options.arguments =
+            Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
+        check.options.test = test;
+        check.options.read_replay_variable(&project)?;
+        Ok(check)
+    }
+
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(
         args: args::CheckOptions,

@@ -113,7 +113,9 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
         &["`--program-repeats`"],
     );
     assert_reports(&with("--program-repeats=10", 15), 1, &["found in episode"]);
-    assert_reports(&with("--program-repeats=20", 15), 1, &["add --confirm"]);
+    let searched = with("--program-repeats=20", 15);
+    assert_reports(&searched, 1, &["violated"]);
+    assert!(!searched.1.contains("found in episode"), "{}", searched.1);
 }
 
 #[test]

@@ -28,6 +28,8 @@ mod output_safety;
 mod plans;
 mod programs;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod replays;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod scan_report;
 mod search_modes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]

@@ -17,7 +17,8 @@ const SCHEMA: &str = "CREATE TABLE counter (n int, owner uuid, due timestamptz);
 INSERT INTO counter VALUES (0);
 ";
 
-const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
+pub(crate) const LOST_UPDATE: &str =
+    "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
 
 /// Sends the statements of the variable `STATEMENTS` one by one. `:last` stands for the last value
 /// received, `:uuid` for a new UUID, `:now` for the time, and `:due` for the time in a minute. `:random`
@@ -278,6 +279,10 @@ pub(crate) fn runs_with_growing_time_limit(
 #[track_caller]
 pub(crate) fn assert_reports((code, text): &(i32, String), expected_code: i32, expected: &[&str]) {
     assert_eq!(*code, expected_code, "{text}");
+    // The command that replays a violation quotes the options and the SQL of the test itself.
+    let lines = text.split_inclusive('\n');
+    let text =
+        String::from_iter(lines.filter(|line| !line.starts_with("replay it: ROWLOCK_REPLAY=")));
     for part in expected {
         assert!(text.contains(part), "`{part}` is missing from:\n{text}");
     }

@@ -33,7 +33,7 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
     let expected = [
         "handled` was never reported",
         "crashes in step",
-        "--only-series=3",
+        "of series 3",
     ];
     assert_reports(&found, 1, &expected);
     assert!(found.1.lines().count() <= 40, "{}", found.1);

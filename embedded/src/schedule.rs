@@ -39,6 +39,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         schedule: violation.schedule.clone(),
         relevant_events: violation.relevant_events.clone(),
         server_ids: server_ids_in(case.database, &violation.schedule),
+        conditions: Vec::new(),
     }
 }
 

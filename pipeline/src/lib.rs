@@ -18,6 +18,7 @@ pub mod replay;
 mod route;
 pub mod run;
 pub mod sanitize;
+mod saved_order;
 pub mod scan;
 pub mod serve;
 pub mod settings;

@@ -11,7 +11,7 @@ use crate::outcome::{Error, Outcome};
 
 /// The option that passes this crate's version and the revision of its interface to the `rowlock`
 /// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
-const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/2");
+const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/3");
 
 const OPTIONS: [&str; 5] = [
     "--allow-programs",

@@ -1,6 +1,7 @@
 //! The builder of a check, and its assertions.
 
 use std::backtrace::Backtrace;
+use std::cell::Cell;
 use std::ffi::OsStr;
 use std::io::Write;
 use std::panic::Location;
@@ -461,6 +462,15 @@ impl Explorer {
         let mut options = self.options.clone();
         options.extend(self.server.iter().map(|server| format!("--on={server}")));
         options.extend(self.confirms.then(|| "--confirm".to_owned()));
+        options.push(format!(
+            "--test-name={}",
+            next_check_name(Location::caller())
+        ));
+        let expects_pass = matches!(
+            expectation,
+            Some(Expectation::Holds | Expectation::NoViolation)
+        );
+        options.extend(expects_pass.then(|| "--expects-pass".to_owned()));
         let expects_violation = matches!(expectation, Some(Expectation::Violated { .. }));
         let scenario = self.scenario_for(expectation).to_string();
         let mut outcome = command::check(&scenario, &options, expects_violation)?;
@@ -473,6 +483,7 @@ impl Explorer {
         if outcome.lacks_lines() && !has_debug_information(Location::caller()) {
             outcome.explain_missing_lines();
         }
+        outcome.explain_replay(test_name().as_deref());
         Ok(outcome)
     }
 
@@ -614,6 +625,15 @@ fn test_name() -> Option<String> {
     let name = std::thread::current().name()?.to_owned();
     // The threads of a runtime have names such as `tokio-rt-worker`.
     (name != "main" && !name.contains(['-', ' '])).then_some(name)
+}
+
+/// Returns a name for the check at `place` that is the same in every run, and differs from those of
+/// the package's other checks. The harness runs each test on a thread of its own.
+fn next_check_name(place: &Location<'_>) -> String {
+    thread_local!(static CHECKS: Cell<u32> = const { Cell::new(0) });
+    CHECKS.set(CHECKS.get() + 1);
+    let test = test_name().unwrap_or_else(|| format!("line {}", place.line()));
+    format!("{} {test} {}", place.file(), CHECKS.get())
 }
 
 fn named(name: &str) -> Table {

@@ -122,6 +122,12 @@
 //! *check*, the statement whose result became stale, and the *act*, the statement that relied on it.
 //! Their source lines need debug information, which Cargo's default profile for tests has.
 //!
+//! The report ends with a command that sets `ROWLOCK_REPLAY` to run only the failing order. Such a
+//! replay never passes. [`assert_holds`](Explorer::assert_holds) and
+//! [`assert_no_violation`](Explorer::assert_no_violation) also save the order in the package's directory
+//! `rowlock-regressions`. Later runs try it first, and search as usual if it no longer fails. Commit that
+//! directory, or set `ROWLOCK_REGRESSIONS=off`.
+//!
 //! A debugger cannot attach to a process that Rowlock supervises. Instead, run the test with a variable
 //! such as `ROWLOCK_DEBUG=worker-1`. Rowlock then prints the command line of that client, for you to
 //! start in a debugger, and gives it the replies that it got in the counterexample.

@@ -150,6 +150,8 @@ pub struct Outcome {
     is_debuggable: bool,
     /// The name of the process, such as `worker-1`, that has sent the statement at `act`.
     actor: Option<String>,
+    /// The file in which the order of the counterexample is saved.
+    schedule_file: Option<String>,
 }
 
 impl fmt::Display for Outcome {
@@ -178,14 +180,34 @@ impl Outcome {
                         test in Cargo.toml, such as [profile.dev], and do not set `strip`.";
     }
 
+    /// Ends the report of a counterexample with the command that runs only its order.
+    pub(crate) fn explain_replay(&mut self, test: Option<&str>) {
+        if self.schedule_file.is_some() {
+            self.report += &format!("\n\nreplay it: {}", self.test_command(test));
+        }
+    }
+
+    /// Returns the command that runs `test` again, in the saved order if there is one.
+    fn test_command(&self, test: Option<&str>) -> String {
+        let variable = self
+            .schedule_file
+            .as_ref()
+            .map(|path| format!("ROWLOCK_REPLAY='{}' ", path.replace('\'', r"'\''")));
+        let test = test.unwrap_or("NAME_OF_THIS_TEST");
+        format!(
+            "{}cargo test -- --exact {test} --include-ignored",
+            variable.unwrap_or_default()
+        )
+    }
+
     /// Suggests next steps to the author of a failed test. `label` names some process of the check.
     pub(crate) fn advice(&self, label: Option<String>, test: Option<&str>) -> String {
         let mut advice = String::new();
         if let Some(label) = self.actor.clone().or(label).filter(|_| self.is_debuggable) {
-            let test = test.unwrap_or("NAME_OF_THIS_TEST");
+            let command = self.test_command(test);
             advice += &format!(
                 "\nTo run one client of this counterexample in a debugger:\n    \
-                 ROWLOCK_DEBUG={label} cargo test {test}\n"
+                 ROWLOCK_DEBUG={label} {command}\n"
             );
         }
         if !matches!(self.verdict, Verdict::Holds | Verdict::NoViolation) {
@@ -239,6 +261,7 @@ impl Outcome {
             // A further session of `worker-1` is `worker-1/2`.
             actor: text(&blame["act"]["session"])
                 .and_then(|session| session.split('/').next().map(str::to_owned)),
+            schedule_file: text(&case["schedule_file"]),
             claim: claim(case).replace(is_terminal_command, "\u{fffd}"),
             report: report.replace(is_terminal_command, "\u{fffd}"),
         })
@@ -408,7 +431,9 @@ mod tests {
         assert_eq!(outcome.to_string(), "steps\u{fffd}[2J");
         let advice = outcome.advice(None, Some("claims"));
         assert!(
-            advice.contains("ROWLOCK_DEBUG=worker-2 cargo test claims\n"),
+            advice.contains(
+                "ROWLOCK_DEBUG=worker-2 cargo test -- --exact claims --include-ignored\n"
+            ),
             "{advice}"
         );
         assert_eq!(outcome.check.unwrap().to_string(), "a.rs:3");

@@ -475,7 +475,7 @@ fn schedule_errors() {
         (
             "isolation: read",
             "levels: read",
-            "x:3:1: unknown header `levels`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
+            "x:3:1: unknown header `levels`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, with, setup, plan, force; followed by `events`",
         ),
         (
             "process a",
@@ -490,7 +490,7 @@ fn schedule_errors() {
         (
             "events\n",
             "",
-            "x:8:1: unknown header `a`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
+            "x:8:1: unknown header `a`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, with, setup, plan, force; followed by `events`",
         ),
         (
             "a look #0",

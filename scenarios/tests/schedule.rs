@@ -292,6 +292,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             found_rows: texts[0].len() % 3 == 1,
             processes,
             setup,
+            conditions: vec![("seed".to_owned(), texts[1].to_string()); events.len() % 3],
             relevant_events: (0..events.len()).step_by(2).collect(),
             server_ids: match events.len() {
                 0 => Vec::new(),

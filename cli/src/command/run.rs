@@ -171,14 +171,12 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let mut program = program_scenario(&args)?;
     reject_simulator_options(&args)?;
     let databases = databases(&args);
-    let mut config = config::Check::from_args(args.options, true)?;
+    let mut config = config::Check::with_replays(args.options, true)?;
     config.options.origin = if args.node_test {
         Origin::NodeTest
     } else {
         Origin::CommandLine
     };
-    let arguments = std::env::args_os().skip(1);
-    config.options.arguments = Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
     let options = &config.options;
     program.isolation.clone_from(&options.filter.isolations);
     output.with_html(&options.html, config.is_human(), || {

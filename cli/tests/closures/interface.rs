@@ -33,6 +33,8 @@ fn a_failed_assertion_has_the_run_and_a_way_to_debug_it() {
         "expected holds, found violated: sent once",
         "mail 0",
         "ROWLOCK_DEBUG=mailer-",
+        "replay it: ROWLOCK_REPLAY=",
+        "cargo test -- --exact interface::a_failed_assertion",
     ] {
         assert!(message.contains(part), "{message}");
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Dialect, Guarantee, Property};
 use rowlock_real::LiveHarness;
@@ -74,9 +75,9 @@ pub fn confirm_statements(
     })
 }
 
-/// Returns how far a counterexample advances the clock. A real server has to wait for that long.
-pub fn clock_advance(violation: &Violation) -> Duration {
-    let events = violation.schedule.events.iter();
+/// Returns how far a schedule advances the clock. A real server has to wait for that long.
+pub fn clock_advance(schedule: &Schedule) -> Duration {
+    let events = schedule.events.iter();
     let waits = events.filter_map(|event| match event.choice {
         rowlock_model::schedule::Choice::Advance(micros) => u64::try_from(micros).ok(),
         _ => None,
@@ -140,7 +141,7 @@ fn replay_violation(
     // A replay cannot be interrupted, and each try waits for the clock again.
     let fitting = time_left
         .as_micros()
-        .checked_div(clock_advance(violation).as_micros());
+        .checked_div(clock_advance(&violation.schedule).as_micros());
     let max_tries = fitting.map_or(MAX_TRIES, |tries| tries.min(MAX_TRIES.into()) as u32);
     let mut file = schedule_file(selected.scenario, selected.case, violation);
     file.check = file.check.or_else(|| event_query(selected.case, violation));

@@ -24,6 +24,7 @@ use super::{Backend, Orders, SearchContext, SearchOptions, Trial, TrialLimits, T
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
+use crate::saved_order::{Conditions, Finder, inapplicable};
 use crate::simulation::coverage::vacuous_hint;
 use crate::simulation::listener::Stage;
 use crate::simulation::meter::{self, Meter};
@@ -234,13 +235,27 @@ impl<'a> Server<'a> {
     }
 
     /// Searches the case. Workers that keep polling are followed for a few wake-ups, and for more as long
-    /// as the search does not reach their job.
+    /// as the search does not reach their job. If the options have a saved order, only that order runs.
     fn explore(
         &mut self,
         interrupt: Interrupt<'_>,
         on_run: &dyn Fn(&Counts),
     ) -> Result<SearchResult, ProxyError> {
         self.is_set_up = false;
+        if let Some(saved) = &self.context.config.explore.saved_order
+            && let Finder::Server {
+                wakeups,
+                delays,
+                moves,
+            } = &saved.finder
+        {
+            self.wakeups = *wakeups;
+            self.searched.case.bounds.delays = *delays;
+            let (mut result, events) =
+                self.on_proxy(interrupt, |proxy, options| proxy.follow(&options, moves))?;
+            saved.conclude(&mut result.exploration, &events);
+            return Ok(result);
+        }
         let case = &self.searched.case;
         // If the setup fails, the search reports that.
         let is_bounded = allows_bounded_wakeups(case)
@@ -338,6 +353,7 @@ impl<'a> Server<'a> {
             Expiry::WithinMaxDelay if known.is_none() => {
                 let mut earlier = std::mem::replace(&mut result, search(self, false)?);
                 result.coverage.table.add(earlier.coverage.table);
+                result.moves.append(&mut earlier.moves);
                 result
                     .exploration
                     .add_violations(earlier.exploration.take_violations());
@@ -363,6 +379,22 @@ impl<'a> Server<'a> {
             _ => {}
         }
         Ok(result)
+    }
+
+    /// Returns the conditions under which the violation of the last search is repeated, if it has one.
+    fn conditions(&self) -> Option<Conditions> {
+        let result = self.result.as_ref()?;
+        let violation = result.exploration.verdict.violation()?;
+        let (_, moves) = result
+            .moves
+            .iter()
+            .find(|(schedule, _)| *schedule == violation.schedule)?;
+        let finder = Finder::Server {
+            wakeups: self.wakeups,
+            delays: self.searched.case.bounds.delays,
+            moves: moves.clone(),
+        };
+        Some(finder.to_conditions())
     }
 
     /// Returns the circumstances of a search of programs. `exhausted` is the budget if that has ended it.
@@ -471,6 +503,15 @@ impl Backend for Server<'_> {
             progress: observer,
             ..
         } = self.context;
+        let saved_order = self.context.config.explore.saved_order.as_deref();
+        if let Some(mismatch) = saved_order.and_then(|saved| saved.mismatch(selected.case)) {
+            return Ok(mismatch);
+        }
+        if saved_order.is_some_and(|saved| !matches!(saved.finder, Finder::Server { .. })) {
+            return Ok(inapplicable(
+                "it was found on the simulator; replay it there, and confirm it to see it on a real server",
+            ));
+        }
         let start = Instant::now();
         let on_run = |counts: &Counts| {
             let progress = Progress {
@@ -508,6 +549,8 @@ impl Backend for Server<'_> {
                 self.qualify(&mut found, result.inner_race.clone());
                 if let Some(meter) = &meter {
                     found.counts.steps = meter.used();
+                }
+                if let Some(meter) = meter.as_ref().filter(|_| saved_order.is_none()) {
                     let is_cut_short = is_exhausted && result.limit.is_some();
                     self.claim(&result, is_cut_short.then_some(meter.budget))
                         .conclude(&mut found, &result.coverage);
@@ -525,7 +568,10 @@ impl Backend for Server<'_> {
             }
             Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
         };
-        Ok(Rejected::Nothing.with(outcome))
+        Ok(Attempt {
+            conditions: self.conditions().unwrap_or_default(),
+            ..Rejected::Nothing.with(outcome)
+        })
     }
 
     fn reason(&self, problem: &Diagnostic) -> Reason {

@@ -290,7 +290,7 @@ impl Backend for Simulator<'_> {
         }
         let case = self.context.checked_case();
         let mut activity = format!("confirming a violation on {}", case.database);
-        let seconds = clock_advance(violation).as_secs();
+        let seconds = clock_advance(&violation.schedule).as_secs();
         if seconds > 0 {
             activity += &format!(", which waits for up to {seconds} s of real time");
         }

@@ -142,6 +142,15 @@ impl HtmlReport {
         });
     }
 
+    /// Removes the entry of the case that was checked last.
+    pub(crate) fn discard_case(&self) {
+        if let Some(mut draft) = self.draft()
+            && draft.last.take().is_some()
+        {
+            draft.report.cases.pop();
+        }
+    }
+
     /// Adds the problems of a case that has been checked, and sets its final status.
     pub(crate) fn finish_case(&self, report: &CaseReport) {
         self.update(|draft| {

@@ -3,6 +3,7 @@
 
 mod harnesses;
 mod mirror;
+mod programs;
 pub(crate) mod scripts;
 mod target;
 mod unforced;
@@ -98,6 +99,12 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
                 .html
                 .add_failure(&Failure::Environment(message.to_owned()));
             return on_event(ReplayEvent::Interrupted(message));
+        }
+        if let Some(diagnostic) = programs::obstacle(item, config) {
+            config.html.add_error(&item.case, &diagnostic);
+            let kind = ProblemKind::Unsupported;
+            on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))?;
+            continue;
         }
         let Some((harness, _)) = harnesses.get_or_open(item, on_event)? else {
             let message = format!("{}: not replayed: it requires {}", item.name, item.version);

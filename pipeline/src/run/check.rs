@@ -19,7 +19,7 @@ use rowlock_scenarios::scenario::Expectation;
 use super::suite::{self, OnViolation, Search, SelectedCase};
 use super::{
     Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
-    ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
+    ScheduleFile, locations, origin, real, schedule_file, schedule_file_name,
 };
 use crate::backend::{Backend, SearchContext, SearchOptions};
 use crate::output::{file, write_schedule};
@@ -334,31 +334,35 @@ impl<'a> Checker<'a> {
         }
     }
 
+    /// Returns whether the counterexample in `report` is shown with the command that replays it.
+    pub(super) fn wants_replay_hint(&self, report: &CaseReport) -> bool {
+        self.config.replay_hints != ReplayHints::Never
+            && (self.shows_expected || !report.status().is_success())
+    }
+
     /// Returns the command line that replays a counterexample that will be shown, and saves the
     /// schedule first if necessary.
     fn replay_hint(&self, selected: &SelectedCase<'_>, report: &CaseReport) -> Option<String> {
         let violation = report.violation()?;
-        let is_shown = self.shows_expected || !report.status().is_success();
-        let needs_replay = !report.exploration()?.scope.backend.is_real();
-        if !is_shown || !needs_replay || self.config.replay_hints == ReplayHints::Never {
+        if !self.wants_replay_hint(report) {
             return None;
         }
-        if let Some(scope) = report.exploration()?.scope.live {
-            return Some(live::repeating_command(self.config, selected, scope));
+        let file = report.result()?.schedule_file.as_ref();
+        if let Some(file) = file.filter(|_| selected.case.has_programs()) {
+            return Some(self.replaying_command(selected, file));
+        }
+        if report.exploration()?.scope.backend.is_real() {
+            return None;
         }
         if !selected.has_schedules() {
-            let hint = if selected.case.has_programs() {
-                "add --confirm to run the programs on a real server"
-            } else {
-                "add --confirm to run the steps on a real server"
-            };
+            let hint = "add --confirm to run the steps on a real server";
             return (!self.config.confirm).then(|| hint.to_owned());
         }
         let is_confirmed = report
             .confirmation
             .as_ref()
             .is_some_and(|c| c.status() == Status::Pass);
-        let file = match &report.result()?.schedule_file {
+        let file = match file {
             Some(file) => Ok(file.clone()),
             None if is_confirmed => return None,
             None => file::default_directory()
@@ -441,7 +445,7 @@ fn add_problem(report: &mut CaseReport, kind: ProblemKind, diagnostic: Diagnosti
     report.problems.push(Problem { kind, diagnostic });
 }
 
-fn add_failure(report: &mut CaseReport, failure: Failure) {
+pub(super) fn add_failure(report: &mut CaseReport, failure: Failure) {
     let kind = match failure {
         Failure::Usage(_) | Failure::Files(_) => ProblemKind::Invalid,
         Failure::Incomplete(_) => ProblemKind::Incomplete,

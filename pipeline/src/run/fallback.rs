@@ -162,7 +162,11 @@ impl Checker<'_> {
         }
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
-            let mut outcome = backend.search(&options)?.outcome;
+            let Attempt {
+                mut outcome,
+                conditions,
+                ..
+            } = backend.search(&options)?;
             if let CaseOutcome::Done(exploration, notes) = &mut outcome
                 && matches!(exploration.verdict, Verdict::Incomplete(_))
             {
@@ -173,6 +177,7 @@ impl Checker<'_> {
             }
             let elapsed = start.elapsed();
             checker.add_outcome(selected, outcome, None, elapsed, report);
+            checker.save_order(selected, conditions, report);
             checker.follow_up(backend, selected, &options, elapsed, report);
             Ok(())
         })
@@ -206,7 +211,7 @@ impl Checker<'_> {
             let dumps = imported.case.setup.iter().flat_map(Setup::sources);
             added.extend(dumps.filter_map(save));
         }
-        if self.config.write_schedules.is_some() {
+        if self.config.write_schedules.is_some() && !imported.case.has_programs() {
             added.push(
                 "no schedule file is written, because the setup had to run on a real server"
                     .to_owned(),

@@ -14,6 +14,7 @@ mod options;
 pub(crate) mod origin;
 pub(crate) mod real;
 mod recheck;
+mod replays;
 pub(crate) mod servers;
 pub(crate) mod suite;
 pub(crate) mod tasks;
@@ -33,6 +34,7 @@ pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 pub use rowlock_wire::explore::ProgramLimits;
 
 pub use crate::failure::Failure;
+pub use crate::saved_order::SavedOrder;
 pub(crate) use crate::simulation::attempt::{
     Attempt, Outlines, Rejected, attempt, cross_check_obstacle,
 };
@@ -42,4 +44,5 @@ pub use crate::simulation::{CaseOutcome, ExploreOptions, SearchMode, check_case}
 pub use check::check;
 pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
 pub use origin::Origin;
+pub use replays::TestCheck;
 pub use suite::{SelectedFile, Suite, SuiteEvent};

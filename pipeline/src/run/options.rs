@@ -46,8 +46,10 @@ pub struct CheckOptions {
     pub replay_hints: ReplayHints,
     /// Where the scenarios come from, which determines the wording of hints.
     pub origin: Origin,
-    /// The arguments of `rowlock run`, from which the command that repeats a finding is derived.
+    /// The arguments of `rowlock run` or `rowlock check`, which the command that replays a violation repeats.
     pub arguments: Vec<String>,
+    /// The test that makes this check, if it is one in Rust, Python or Node.js.
+    pub test: Option<super::TestCheck>,
     /// Whether reports include wall-clock times, which differ between runs.
     pub timings: bool,
     /// The cases that a suite selects.

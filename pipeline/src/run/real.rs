@@ -70,6 +70,7 @@ impl Checker<'_> {
             let attempt = backend.search(&options)?;
             let elapsed = start.elapsed();
             checker.add_outcome(selected, attempt.outcome, None, elapsed, report);
+            checker.save_order(selected, attempt.conditions, report);
             checker.follow_up(backend, selected, &options, elapsed, report);
             Ok(())
         })

@@ -258,6 +258,7 @@ impl Checker<'_> {
             }
         }
         self.add_outcome(selected, outcome, state.cross_check, state.elapsed, report);
+        self.save_order(selected, state.attempt.conditions, report);
         if let Some(missing) = state.obstacle.filter(|_| is_fatal) {
             return Err(missing);
         }

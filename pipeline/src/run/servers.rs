@@ -90,7 +90,7 @@ impl Servers {
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
-        let wait = clock_advance(violation);
+        let wait = clock_advance(&violation.schedule);
         let refusal = if wait > time.left() {
             Some(format!(
                 "the schedule waits for {:.1} s, which the time limit of {:?} does not allow; \

@@ -108,7 +108,13 @@ impl<'a> Suite<'a> {
     /// Fails if the filter selects nothing, or if an option does not apply to the selected cases.
     pub fn validate(&self) -> Result<(), Failure> {
         if self.files.is_empty() {
-            let message = origin::no_case(self.config.origin, &self.config.filter);
+            let message = match &self.config.explore.saved_order {
+                Some(saved) => format!(
+                    "{} was saved for another scenario, variant, database or isolation level; unset ROWLOCK_REPLAY to search",
+                    saved.path
+                ),
+                None => origin::no_case(self.config.origin, &self.config.filter),
+            };
             return Err(Failure::Usage(message));
         }
         validate(&self.cases(), self.config)
@@ -223,6 +229,7 @@ fn select_cases<'a>(scenario: &'a Scenario, config: &CheckOptions) -> Vec<Select
         // Pinned schedules run only on the simulator.
         .filter(|case| config.real.is_none() || !case.processes.is_empty())
         .filter(|case| filter.includes(&case.variant, case.version, case.isolation))
+        .filter(|case| config.may_replay(scenario, case))
         .map(|case| SelectedCase::new(scenario, case))
         .collect()
 }
@@ -250,10 +257,7 @@ fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &CheckOptions) -> Vec<Se
 pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Result<(), Failure> {
     let cases = || cases.iter().map(|selected| selected.case);
     let has_no_seed = |case: &Case| !case.processes.is_empty() && !case.has_programs();
-    let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
-        "--write-schedules does not apply to external programs; use --confirm to replay a \
-         counterexample"
-    } else if config.random().is_some() && cases().any(Case::has_programs) {
+    let message = if config.random().is_some() && cases().any(Case::has_programs) {
         "--random does not apply to external programs, whose check runs random orders by itself if \
          --budget does not cover all"
     } else if config.seeds.is_some() && config.random().is_none() && cases().any(has_no_seed) {
@@ -268,7 +272,7 @@ pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Re
 pub(super) fn jobs(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> usize {
     let has_programs = cases.iter().any(|selected| selected.case.has_programs());
     match config.jobs {
-        _ if config.real.is_some() => 1,
+        _ if config.real.is_some() || config.test.is_some() => 1,
         Some(jobs) => jobs.max(1),
         None if has_programs => 1,
         None => Threads::all_cores().count(),
@@ -396,10 +400,12 @@ impl<'e> Run<'_, 'e> {
             }
             self.listener.borrow_mut().file = Some(file);
             for selected in &file.cases {
-                let Some(search) = next_search(selected) else {
+                let Some(case) = self
+                    .checker
+                    .complete_after_regression(selected, || next_search(selected))
+                else {
                     break;
                 };
-                let case = self.checker.complete(selected, search);
                 let listener = &mut *self.listener.borrow_mut();
                 (listener.on_event)(SuiteEvent::Case {
                     file,

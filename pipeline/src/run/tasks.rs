@@ -12,6 +12,7 @@ use super::suite::{SelectedCase, jobs, mode};
 use super::{
     Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, attempt,
 };
+use crate::saved_order::Conditions;
 use crate::supervise;
 
 /// One search.
@@ -32,6 +33,7 @@ pub(crate) struct Finished {
     pub(crate) outcome: CaseOutcome,
     pub(crate) rejected: Rejected,
     pub(crate) outlines: Outlines,
+    pub(crate) conditions: Conditions,
     /// The steps of the budget that the task has used.
     pub(crate) steps: u64,
     /// The alternative plans that were searched, if the task had only a share of them.
@@ -119,6 +121,7 @@ fn run_one(
         outcome,
         rejected,
         outlines,
+        conditions,
         steps,
     } = attempt(
         selected.scenario,
@@ -137,6 +140,7 @@ fn run_one(
         rejected,
         outlines,
         steps,
+        conditions,
         plans: options
             .plan_share
             .as_ref()
@@ -162,11 +166,17 @@ pub(crate) fn join(results: Vec<Finished>) -> (Attempt, Duration) {
             .extend(own.iter().cloned());
     }
     let steps = results.iter().map(|result| result.steps).sum();
+    // A case with programs has only one task.
+    let conditions = results
+        .iter()
+        .flat_map(|result| result.conditions.clone())
+        .collect();
     let attempt = rejected.with(join_outcomes(results));
     (
         Attempt {
             outlines,
             steps,
+            conditions,
             ..attempt
         },
         elapsed,

@@ -26,6 +26,7 @@ use crate::report::Diagnostic;
 use crate::run::suite::SelectedCase;
 use crate::run::tasks::{Finished, Task};
 use crate::run::{Case, CaseOutcome, Failure, Outlines, Rejected};
+use crate::saved_order::Conditions;
 use crate::{Exploration, Note, Violation};
 
 const SIGNATURE: &str = "rowlock shard ";
@@ -114,6 +115,7 @@ struct Record {
     outcome: CaseOutcome,
     rejected: Rejected,
     outlines: Outlines,
+    conditions: Conditions,
     #[serde(default)]
     steps: u64,
     /// The traces of the [`counterexamples`], which their own serialization omits.
@@ -210,6 +212,7 @@ pub(super) fn write(
         outcome: result.outcome,
         rejected: result.rejected,
         outlines: result.outlines,
+        conditions: result.conditions,
         steps: result.steps,
         plans: result.plans,
         elapsed: result.elapsed,
@@ -267,6 +270,7 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
             outcome: record.outcome,
             rejected: record.rejected,
             outlines: record.outlines,
+            conditions: record.conditions,
             steps: record.steps,
             plans: record.plans,
             elapsed: record.elapsed,

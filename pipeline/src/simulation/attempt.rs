@@ -14,6 +14,7 @@ use rowlock_wire::explore::Seeds;
 use super::listener::Listener;
 use super::programs::Loaded;
 use super::{CaseOutcome, ExploreOptions, permission, stages};
+use crate::saved_order::Conditions;
 
 /// Which SQL, if any, the simulator rejected in a search that ended without a verdict. A real
 /// server may accept that SQL, so this decides whether and how Rowlock falls back to one.
@@ -56,6 +57,8 @@ pub(crate) struct Attempt {
     pub(crate) outlines: Outlines,
     /// The steps of the budget that the search has used, even if it has reached no verdict.
     pub(crate) steps: u64,
+    /// The conditions under which programs repeat the violation. It is empty if there is none.
+    pub(crate) conditions: Conditions,
 }
 
 impl Attempt {
@@ -100,6 +103,7 @@ impl Rejected {
             rejected,
             outlines: Outlines::new(),
             steps: 0,
+            conditions: Conditions::new(),
         }
     }
 

@@ -116,7 +116,7 @@ impl<'a> Episodes<'a> {
         self.finished.extend(series);
     }
 
-    /// Like [`run`](Self::run), for a series that is repeated without the rest of its check.
+    /// Like [`run`](Self::run), for a series that runs without the rest of its check.
     pub(super) fn run_alone(&mut self, number: u32, steps: u64, on_progress: &mut OnProgress<'_>) {
         let meter = Meter::start(Budget::Unlimited);
         if number > 1 && self.case.live.enqueue.is_some() {

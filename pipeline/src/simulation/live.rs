@@ -31,6 +31,7 @@ use rowlock_wire::explore::{Client, Seeds};
 use super::attempt::{Attempt, Rejected};
 use super::{CaseOutcome, ExploreOptions, programs};
 use crate::database::simulator;
+use crate::saved_order::Finder;
 
 fn guarantees<'a>(case: &'a Case, options: &'a ExploreOptions) -> impl Iterator<Item = Guarantee> {
     case.guarantees.iter().chain(&options.guarantees).copied()
@@ -117,7 +118,8 @@ impl<'a> Runner<'a> {
 
     /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
     /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
-    fn run_series(
+    /// If the options have a saved order, the series consists of its episodes.
+    pub(super) fn run_series(
         &self,
         series: Series,
         sends_pings: bool,
@@ -179,8 +181,20 @@ impl<'a> Runner<'a> {
             .limits(options.limits.clone())
             .reductions(Reductions::NONE)
             .plans(PlanMode::Default);
-        let mut found = match explorer.live(series, &self.profile, on_progress) {
-            Ok(found) => found,
+        let result = if let Some(saved) = &options.saved_order
+            && let Finder::Episodes { episodes, .. } = &saved.finder
+        {
+            explorer
+                .repeat_episodes(episodes)
+                .map(|(mut found, events)| {
+                    saved.conclude(&mut found, &events);
+                    (found, None)
+                })
+        } else {
+            explorer.live(series, &self.profile, on_progress)
+        };
+        let (mut found, episodes) = match result {
+            Ok(result) => result,
             Err(error) => {
                 let attempt = super::diagnose_error(scenario, case, &error);
                 return match attempt.rejected {
@@ -213,7 +227,17 @@ impl<'a> Runner<'a> {
             ));
         }
         let notes = found.notes.clone();
-        CaseOutcome::Done(found, notes).into()
+        let finder = episodes.map(|episodes| Finder::Episodes {
+            sends_pings,
+            episodes,
+        });
+        Attempt {
+            conditions: finder
+                .as_ref()
+                .map(Finder::to_conditions)
+                .unwrap_or_default(),
+            ..CaseOutcome::Done(found, notes).into()
+        }
     }
 }
 
@@ -370,11 +394,11 @@ pub(super) fn combine(
         if !is_decided {
             notes.retain(|note| !decides && !found.notes.contains(note));
             notes.extend(found.notes.iter().cloned());
-            last = Some(found);
+            last = Some((found, attempt.conditions));
         }
         is_decided |= decides;
     }
-    let mut found = last.expect("a check has a series");
+    let (mut found, conditions) = last.expect("a check has a series");
     if found.verdict.is_clean_sample() {
         let is_shown = has_evidence && has_property(case, options);
         match vacuity(case, options, &live).filter(|_| !is_shown) {
@@ -408,7 +432,10 @@ pub(super) fn combine(
     counts.live = Some(Box::new(live));
     found.counts = counts;
     found.notes.clone_from(&notes);
-    CaseOutcome::Done(found, notes).into()
+    Attempt {
+        conditions,
+        ..CaseOutcome::Done(found, notes).into()
+    }
 }
 
 /// Returns the advice to supply a statement that adds a job, if the episodes of workers that keep

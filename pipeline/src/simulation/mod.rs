@@ -50,6 +50,7 @@ use self::attempt::{Attempt, Rejected, attempt, internal_error};
 use self::coverage::{Coverage, CoverageMonitor};
 use crate::Threads;
 use crate::database::simulator;
+use crate::saved_order::{Finder, SavedOrder};
 
 /// The way in which a search chooses its schedules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,9 +102,12 @@ pub struct ExploreOptions {
     pub program_seed: u64,
     /// The seed for workers that never exit, in place of the one that their case names.
     pub live_seed: Option<u64>,
-    /// The only series of episodes to run for workers that never exit, counted from 1. The budget is
-    /// then the share that this series had in the whole check.
+    /// The only series of episodes to run for workers that never exit, counted from 1, which then gets
+    /// the whole budget. Tests of the episodes use this to skip the search.
     pub series: Option<u32>,
+    /// The only order in which the programs run, in place of a search. See
+    /// [`CheckOptions::read_replay_variable`](crate::run::CheckOptions::read_replay_variable).
+    pub saved_order: Option<Arc<SavedOrder>>,
     /// The budget of a check of programs, in place of the one that its case names.
     pub budget: Option<Budget>,
     /// The limits on each run of an external program, such as how long it may hang.
@@ -351,6 +355,13 @@ fn run(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Result<Exploration, ExploreError> {
+    if let Some(saved) = &options.saved_order
+        && let Finder::Search { delays, .. } = saved.finder
+    {
+        let (mut found, events) = explorer.follow(&saved.file.schedule, delays)?;
+        saved.conclude(&mut found, &events);
+        return Ok(found);
+    }
     match options.search {
         // Without reductions, the exact number of interleavings can be reported.
         SearchMode::Exhaustive if options.reductions == Reductions::NONE => {

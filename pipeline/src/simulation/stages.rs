@@ -1,6 +1,8 @@
 //! The loop that takes a case through the stages of its check on the simulator, and gives each stage
 //! its share of the budget. [`Next::after`] decides which stage follows.
 
+mod replay;
+
 use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
@@ -68,6 +70,9 @@ pub(super) fn check(
         // The copies of an explorer on other threads would start with the default clock, not with
         // the one of the imported setup, so the search uses one thread.
         check.options.threads = crate::Threads::new(1);
+    }
+    if let Some(saved) = &options.saved_order {
+        return check.replay(saved, on_progress);
     }
     if let Some(number) = options.series.filter(|_| check.has_clients()) {
         return check.only_series(number, on_progress);
@@ -143,6 +148,7 @@ impl<'a> Check<'a> {
         if !self.has_clients() {
             return search;
         }
+        let finder = self.finder();
         let budget = self.meter.budget;
         let has_evidence = self.by_fault.established.is_some();
         let stages = Stages {
@@ -154,6 +160,14 @@ impl<'a> Check<'a> {
         };
         let mut result = conclude(self.original, stages);
         result.steps = self.meter.used();
+        // A violation without conditions is from a search, even if episodes have followed it.
+        if result.conditions.is_empty()
+            && result
+                .found()
+                .is_some_and(|found| found.verdict.violation().is_some())
+        {
+            result.conditions = finder.to_conditions();
+        }
         if let Some(found) = result.found_mut() {
             found.counts.steps = self.meter.used();
         }
@@ -261,8 +275,11 @@ impl<'a> Check<'a> {
         self.seeds.follow_wakeups(count);
     }
 
-    /// Plans the searches from the beginning, and runs them.
+    /// Plans the searches from the beginning, and runs them. A replay needs only one.
     fn search_anew(&mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
+        if self.options.saved_order.is_some() {
+            return self.search_within(&self.case.bounds.clone(), true, on_progress);
+        }
         let may_end_early =
             self.meter.budget != Budget::Unlimited || self.options.programs.wakeups.is_some();
         self.taken.retain(|next| *next != Next::ExamineStops);
@@ -459,7 +476,7 @@ impl<'a> Check<'a> {
         Episodes::new(self.original, &self.options, self.listener, runner)
     }
 
-    /// Repeats one series of an earlier check, whose share of the budget is now the whole budget.
+    /// Runs one series alone, with the whole budget.
     fn only_series(self, number: u32, on_progress: &mut OnProgress<'_>) -> Attempt {
         let steps = self.meter.left();
         let mut episodes = self.new_episodes();

@@ -12,6 +12,7 @@ mod memory;
 mod options;
 mod reference;
 pub(crate) mod run;
+mod saved;
 mod server;
 mod stages;
 mod stopping;
@@ -23,6 +24,7 @@ use rowlock_model::finding::Finding;
 use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
+use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::scope::{BackendKind, BoundKind, Scope};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
 use rowlock_model::{Dialect, Guarantee, fault};
@@ -41,6 +43,7 @@ pub use self::options::{
     ServerCommand, ServerProfile, TimeSlice,
 };
 use self::run::{Processes, initial_seeds, optional, retry};
+pub use self::saved::SavedMoves;
 use self::server::checks::OBSERVABLE;
 pub use self::server::polling::UNSEARCHED_WAKEUPS;
 pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
@@ -98,6 +101,8 @@ pub struct SearchResult {
     /// had to be started again for every run instead of being kept running. It is `None` if that
     /// was not necessary. The text completes a sentence that begins with "the server".
     pub cold_reason: Option<String>,
+    /// The schedule of each violation, with the moves that [repeat](Proxy::follow) it.
+    pub moves: Vec<(Schedule, SavedMoves)>,
     serial: SerialRuns,
     findings: Findings,
     samples: Samples,
@@ -118,7 +123,12 @@ impl SearchResult {
         let stops_when_idle = !runner.told_idle.is_empty();
         exploration.add_leftovers(stops_when_idle.then(Leftover::idle_stop));
         let watch = runner.watch.as_ref();
+        let moves = exploration.violations().filter_map(|violation| {
+            let moves = SavedMoves::new(results.order_of(violation)?, &runner.policy);
+            Some((violation.schedule.clone(), moves))
+        });
         Ok(SearchResult {
+            moves: moves.collect(),
             exploration,
             limit,
             coverage: results.coverage(),
@@ -210,6 +220,27 @@ impl Proxy {
                 found.notes.extend(note.map(Note::hint));
             }
             Ok(result)
+        })
+    }
+
+    /// Like [`explore`](Self::explore), but runs only the `saved` moves. If one is not possible, the
+    /// run continues in the default order. Also returns the events of that run. Without a violation,
+    /// the verdict is `incomplete`.
+    ///
+    /// # Errors
+    /// See [`ProxyError`].
+    pub fn follow(
+        &mut self,
+        options: &SearchOptions<'_>,
+        saved: &SavedMoves,
+    ) -> Result<(SearchResult, Vec<Event>), ProxyError> {
+        self.forget_other_setup(options)?;
+        with_runner(&mut self.database, options, |runner| {
+            let order = saved.restore(&mut runner.policy, options.case);
+            let mut results = StageResults::new(options);
+            let verdict = stages::follow_order(runner, &mut results, &order);
+            let events = std::mem::take(&mut results.search.last_events);
+            Ok((SearchResult::new(runner, results, verdict)?, events))
         })
     }
 

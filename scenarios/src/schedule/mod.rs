@@ -65,6 +65,9 @@ pub struct ScheduleFile {
     /// The server-assigned session and transaction IDs that occur in arguments and results. They
     /// differ on every server.
     pub server_ids: Vec<(ServerIdKind, i64)>,
+    /// The names and values of the `with` headers, such as `seed` and `1`. They state the conditions
+    /// under which external programs repeat the schedule, and are empty for a schedule of SQL steps.
+    pub conditions: Vec<(String, String)>,
 }
 
 /// A process declared in a schedule file.

@@ -61,6 +61,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         schedule: Schedule::default(),
         relevant_events: Vec::new(),
         server_ids: Vec::new(),
+        conditions: Vec::new(),
     };
     let mut seen = SeenHeaders::default();
     loop {
@@ -289,6 +290,12 @@ fn header<'a>(
             })?;
             process.connect = Some(script);
         }
+        "with" => {
+            cursor.skip_spaces();
+            let name = parse_prefix(line, &mut cursor, |c| c.word())?;
+            let value = text(line, &mut cursor, lines)?;
+            file.conditions.push((name.to_string(), value.to_string()));
+        }
         "plan" => file.schedule.plans.push(plan(line, &mut cursor, lines)?),
         "force" => force(line, &mut cursor, lines, &mut file.schedule.plans)?,
         _ => {
@@ -296,7 +303,7 @@ fn header<'a>(
             return Err(line.problem(message).help(
                 "valid headers: title, scenario, variant, property, detail, kind, check, database, \
                  isolation, bounds, granularity, pooler, found-rows, matters, process-ids, \
-                 transaction-ids, process, connect, setup, plan, force; followed by `events`",
+                 transaction-ids, process, connect, with, setup, plan, force; followed by `events`",
             ));
         }
     }

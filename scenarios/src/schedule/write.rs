@@ -83,6 +83,9 @@ impl fmt::Display for ScheduleFile {
                 writeln!(f, "connect {}{}", word(&process.label), text(connect))?;
             }
         }
+        for (name, value) in &self.conditions {
+            writeln!(f, "with {}{}", word(name), text(value))?;
+        }
         if let Some(setup) = &self.setup {
             writeln!(f, "setup{}", text(setup))?;
         }

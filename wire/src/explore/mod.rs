@@ -61,5 +61,5 @@ pub use self::clock::StartTime;
 pub use self::playback::{Notice, Transcript};
 pub use self::recording::Outline;
 pub use self::run::START_WORK;
-pub use self::seeds::Seeds;
+pub use self::seeds::{SeedOptions, Seeds};
 pub use self::stop::ProgramLimits;

@@ -31,6 +31,10 @@ const OPTIONS_MAX: usize = 3;
 /// seeds, two pick the same one of 100 rows with a probability of 95%.
 const SAMPLES: (usize, usize) = (6, 24);
 
+/// For each program by its position, and for each of its instances, the numbers of the seeds among
+/// which the explorer chooses.
+pub type SeedOptions = BTreeMap<usize, Vec<Vec<u64>>>;
+
 /// The seeds of all programs of a check, across its searches.
 #[derive(Default)]
 pub struct Seeds {
@@ -39,7 +43,9 @@ pub struct Seeds {
     has_compared: bool,
     is_comparison_unfinished: bool,
     /// Whether the pings of all programs are requests. See [`send_pings`](Self::send_pings).
-    pub(super) sends_pings: bool,
+    pub sends_pings: bool,
+    /// The [options](Self::options) of an earlier check, with which the programs begin.
+    saved_options: SeedOptions,
     /// The recorded behavior of each program in the latest search, keyed by the program's index
     /// among the process definitions (`Client::position`).
     programs: BTreeMap<usize, Rc<SharedRecording>>,
@@ -61,6 +67,21 @@ impl Seeds {
             may_repeat: true,
             ..Seeds::default()
         }
+    }
+
+    /// Returns the seeds that [`separate`](Self::separate) and [`widen`](Self::widen) have given to the
+    /// programs. A program that has only its default seeds is left out.
+    pub fn options(&self) -> SeedOptions {
+        let programs = self.programs.iter();
+        let all = programs.map(|(at, p)| (*at, p.recording.borrow().seeds.options.clone()));
+        all.filter(|(_, options)| !options.is_empty()).collect()
+    }
+
+    /// Gives the programs the [options](Self::options) of an earlier check, so that they can repeat
+    /// one of its runs. Call this before the programs are added.
+    pub fn restore(&mut self, options: SeedOptions) {
+        self.has_compared = !options.is_empty();
+        self.saved_options = options;
     }
 
     /// Returns how often the programs were started in all searches and between them.
@@ -160,7 +181,7 @@ impl Seeds {
             position,
             count,
             may_repeat: self.may_repeat,
-            options: Vec::new(),
+            options: self.saved_options.remove(&position).unwrap_or_default(),
         };
         if let Some(earlier) = self.programs.insert(position, Rc::clone(new)) {
             let earlier = earlier.recording.borrow();

@@ -19,7 +19,7 @@ use crate::{args, config, interrupt};
 /// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
 /// Raise the revision, here and in `rowlock/src/command.rs`, when an older command would misunderstand
 /// the crate.
-const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/2");
+const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3");
 
 /// Find race conditions in scenario files, which describe concurrent SQL in TOML
 ///
@@ -71,7 +71,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     if args.shard.is_requested() {
         return shard::run(args, output);
     }
-    let mut config = config::Check::from_args(args.options, args.allow_programs)?;
+    let mut config = config::Check::with_replays(args.options, args.allow_programs)?;
     config.options.requires_supervisor = args.require_supervisor;
     if args.rust_test.is_some() {
         config.options.origin = Origin::RustTest;

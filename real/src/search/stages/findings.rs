@@ -44,8 +44,13 @@ impl Findings {
 
     /// Returns the order that leads to a reported finding.
     pub(crate) fn order_of(&self, finding: &Finding) -> Option<&Order> {
+        self.order_where(|found| found.finding.as_ref() == Some(finding))
+    }
+
+    /// Returns the order of the first reported violation that `is_wanted` accepts.
+    pub(super) fn order_where(&self, is_wanted: impl Fn(&Violation) -> bool) -> Option<&Order> {
         let mut all = self.reproduced.iter();
-        let (counterexample, _) = all.find(|(_, found)| found.finding.as_ref() == Some(finding))?;
+        let (counterexample, _) = all.find(|(_, found)| is_wanted(found))?;
         Some(&counterexample.order)
     }
 

@@ -33,6 +33,7 @@ mod variation;
 use std::ops::ControlFlow;
 use std::panic::{self, AssertUnwindSafe};
 
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::verdict::{Verdict, Violation};
 
 use self::counterexample::Counterexample;
@@ -46,7 +47,7 @@ use self::locate::locate;
 use self::reproduce::{is_artifact, reproduce};
 pub(super) use self::results::StageResults;
 pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
-use super::run::{Processes, Runner, optional};
+use super::run::{Order, Prefix, Processes, Runner, optional};
 use crate::halt::Halt;
 
 /// Searches a case. The findings after which the search has continued are stored in `results`. The
@@ -110,6 +111,30 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
         .failed_row
         .take()
         .map_or(result, |violation| Ok(violation.into()))
+}
+
+/// Runs the processes in `order`, in place of the search of stage 2, and explains the violation of
+/// that run. Without a violation, the verdict is `incomplete`. The events of the run are left in
+/// [`Search::last_events`](search::Search::last_events).
+pub(super) fn follow_order(
+    runner: &mut dyn Runner,
+    results: &mut StageResults<'_>,
+    order: &Order,
+) -> Result<Verdict, Halt> {
+    results.run_serial_then(runner, |runner, results| {
+        results.serial.perturb(runner, results.options.case)?;
+        let all = results
+            .search
+            .run(runner, &mut results.serial, Prefix::Exact(order))?;
+        let Some(worst) = all.into_iter().min_by_key(Counterexample::kind) else {
+            return Ok(Verdict::Incomplete(IncompleteReason::OneSchedule));
+        };
+        let events = worst.violation.schedule.events.clone();
+        let violation = explain_last(runner, results, worst)?;
+        // The explanation may have run other orders.
+        results.search.last_events = events;
+        Ok(violation.into())
+    })
 }
 
 /// Reproduces those counterexamples in `all` that show something new, and adds them to the
@@ -194,6 +219,9 @@ fn explain_last(
     };
     let repeated = optional(repeated)?.flatten().filter(is_same);
     let violation = repeated.unwrap_or(last.violation);
+    results
+        .final_orders
+        .push((violation.schedule.clone(), last.order));
     if !is_judged(&violation) || !violation.blame.is_empty() || violation.is_due_to_new_schema() {
         return Ok(violation);
     }

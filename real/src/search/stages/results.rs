@@ -6,6 +6,7 @@ use std::any::Any;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::Note;
+use rowlock_model::schedule::Schedule;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{ErrorClass, Guarantee, Property, fault};
@@ -17,7 +18,7 @@ use super::search::Search;
 use super::serial::{SerialRuns, find_serial_failures, run_serial_orders};
 use crate::halt::{Discarded, Halt, ProxyError, check_interrupt};
 use crate::search::options::{Orders, SearchOptions};
-use crate::search::run::{Runner, retry};
+use crate::search::run::{Order, Runner, retry};
 
 /// The note of a search that passes although a statement was the victim of a deadlock.
 const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
@@ -34,6 +35,8 @@ pub(crate) struct StageResults<'a> {
     pub(super) unexplained: Option<Violation>,
     /// The violation of the first kind of fault that has failed, if the search has continued with others.
     pub(super) failed_row: Option<Violation>,
+    /// The schedule and the order of each violation at which the search of a kind of fault has stopped.
+    pub(super) final_orders: Vec<(Schedule, Order)>,
     /// The note on a panic that has ended the search.
     panic_note: Option<Note>,
 }
@@ -47,6 +50,7 @@ impl<'a> StageResults<'a> {
             findings: Findings::default(),
             unexplained: None,
             failed_row: None,
+            final_orders: Vec::new(),
             panic_note: None,
         }
     }
@@ -92,6 +96,7 @@ impl<'a> StageResults<'a> {
             Discarded::Everything => {
                 *self = StageResults {
                     failed_row: self.failed_row.take(),
+                    final_orders: std::mem::take(&mut self.final_orders),
                     ..StageResults::new(self.options)
                 }
             }
@@ -171,6 +176,17 @@ impl<'a> StageResults<'a> {
             all.push(Leftover::new(LeftoverKind::Limit, reason));
         }
         all
+    }
+
+    /// Returns the order that leads to a reported violation.
+    pub(crate) fn order_of(&self, violation: &Violation) -> Option<&Order> {
+        let mut all = self.final_orders.iter();
+        match all.find(|(schedule, _)| *schedule == violation.schedule) {
+            Some((_, order)) => Some(order),
+            None => self
+                .findings
+                .order_where(|found| found.schedule == violation.schedule),
+        }
     }
 
     /// Returns what the runs have established under each kind of fault.

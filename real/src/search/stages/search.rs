@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rowlock_model::ErrorClass;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
+use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Verdict};
 use rowlock_oracle::{Judgment, PropertyFacts, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
@@ -47,6 +48,8 @@ const MAX_WARM_UPS: u32 = 3;
 /// The state of the search over concurrent orders: what the runs so far have shown, and which
 /// orders remain to be run.
 pub(crate) struct Search<'a> {
+    /// The events of the latest concurrent run.
+    pub(crate) last_events: Vec<Event>,
     options: &'a SearchOptions<'a>,
     pub(crate) counts: Counts,
     pub(crate) activity: Activity,
@@ -74,6 +77,7 @@ pub(crate) struct Search<'a> {
 impl<'a> Search<'a> {
     pub(super) fn new(options: &'a SearchOptions<'a>) -> Search<'a> {
         Search {
+            last_events: Vec::new(),
             options,
             counts: Counts::default(),
             activity: Activity::default(),
@@ -274,6 +278,7 @@ impl<'a> Search<'a> {
         self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
         self.run_leftovers = run.leftovers;
+        self.last_events = run.events;
         if !run.is_cut {
             self.add_path(run.path);
         }

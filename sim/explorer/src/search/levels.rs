@@ -116,7 +116,7 @@ impl ActiveExploration {
     /// Repeats the recorded runs of the external programs with pauses, to find out which pauses
     /// change their behavior. Returns whether this has revealed something that the last search did
     /// not take into account, or has run out of steps, which the next search then reports.
-    fn examine_time_use(&mut self) -> bool {
+    pub(super) fn examine_time_use(&mut self) -> bool {
         let max_delay = self.global.max_delay_micros();
         let mut is_new = false;
         for program in self

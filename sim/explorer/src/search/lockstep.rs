@@ -66,7 +66,7 @@ impl ActiveExploration {
         Ok(Some(self.exploration(verdict, counts)))
     }
 
-    fn run_lockstep(&mut self, taken: &mut Vec<Taken>) -> Result<(), PathAbort> {
+    pub(super) fn run_lockstep(&mut self, taken: &mut Vec<Taken>) -> Result<(), PathAbort> {
         let global = &mut self.global;
         let checks = &mut self.checks;
         checks.check_state(global)?;

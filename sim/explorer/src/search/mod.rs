@@ -2,6 +2,7 @@
 
 pub(crate) mod dfs;
 mod findings;
+mod follow;
 pub(crate) mod levels;
 mod limited;
 pub(crate) mod live;

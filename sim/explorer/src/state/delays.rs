@@ -393,16 +393,23 @@ impl GlobalState {
         (0..self.state.processes.len()).filter_map(wait).min()
     }
 
+    /// Returns the microseconds until the first paused process must resume, assuming that the
+    /// processes in `pausing` are paused too. Returns `None` if no process is paused.
+    fn pause_limit(&self, pausing: &[usize]) -> Option<i64> {
+        let pauses = self.state.processes.iter().map(|process| process.pause);
+        let left = pauses.filter(|pause| pause.is_paused());
+        let left = left.map(|pause| i64::from(pause.steps_left()) * TIME_GRID);
+        left.chain(pausing.first().map(|_| self.max_delay_micros()))
+            .min()
+    }
+
     /// Returns the length in microseconds of the next clock advance and the reason why it ends
     /// there, assuming that the processes in `pausing` are paused too. The length is a multiple of
     /// `TIME_GRID`, because a program sees only rounded times, and one of its sleeps could
     /// otherwise appear too short.
     fn next_target(&mut self, pausing: &[usize]) -> Option<(i64, Target)> {
-        let pauses = self.state.processes.iter().map(|process| process.pause);
         let max_delay = self.max_delay_micros();
-        let left = pauses.filter(|pause| pause.is_paused());
-        let left = left.map(|pause| i64::from(pause.steps_left()) * TIME_GRID);
-        let limit = left.chain(pausing.first().map(|_| max_delay)).min();
+        let limit = self.pause_limit(pausing);
         if limit == Some(0) {
             return None;
         }
@@ -596,6 +603,38 @@ impl GlobalState {
         let pause = self.pause(process);
         if pause.is_held() {
             self.set_pause(process, Pause::new(pause.steps_left(), true));
+        }
+    }
+
+    /// Returns whether the bounds permit a choice, even if the search would not make it. For example,
+    /// a pause may end where no deadline is known, but the clock may not pass the heartbeat of a
+    /// program that is not paused.
+    pub(crate) fn is_permitted(&mut self, choice: Choice) -> bool {
+        let mut enabled = Vec::new();
+        self.choices(&mut enabled);
+        if enabled.contains(&choice) {
+            return true;
+        }
+        match choice {
+            Choice::Advance(..=0) => false,
+            Choice::Advance(_) if self.state.budget.clock > 0 => true,
+            Choice::Advance(by) => {
+                enabled.clear();
+                self.work_choices(&mut enabled);
+                self.processes_to_pause(&enabled).is_some_and(|pausing| {
+                    let limits = [self.pause_limit(&pausing), self.next_timer(&pausing)];
+                    limits
+                        .into_iter()
+                        .flatten()
+                        .all(|limit| by <= past_on_grid(limit))
+                        && self.can_afford(self.cost_of_pausing(&pausing))
+                })
+            }
+            _ if !self.is_possible(choice) => false,
+            Choice::Step(process, request) if self.is_delay(process.0.into(), request.0) => {
+                self.can_afford(1)
+            }
+            _ => true,
         }
     }
 

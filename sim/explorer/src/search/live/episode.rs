@@ -111,6 +111,10 @@ impl InjectedFault {
 /// with a few jobs and at most one fault, and the same running workers handle many of them.
 #[derive(Debug, Default)]
 pub(super) struct Deployment {
+    /// How often the workers of this series had been started from the setup before.
+    pub(super) number: i64,
+    /// The plans of the episodes that have begun.
+    pub(super) plans: Vec<Plan>,
     /// When each worker that is not running is to start.
     pub(super) starts: BTreeMap<usize, i64>,
     /// The workers that have exited because they found no more work, and have not started again.

@@ -14,6 +14,7 @@
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `profile` passes the places from the first series to the later ones.
+//! * `saved` repeats the episodes of a counterexample, and `plan_text` writes their plans as text.
 //! * `story` describes what happened in a counterexample.
 
 mod claims;
@@ -23,7 +24,9 @@ mod episode;
 mod evidence;
 mod places;
 mod plan;
+mod plan_text;
 mod profile;
+mod saved;
 mod solo;
 mod statements;
 mod story;
@@ -48,6 +51,7 @@ use self::plan::{
     max_length,
 };
 pub use self::profile::WorkerProfile;
+pub use self::saved::SavedEpisodes;
 use self::solo::{Stall, shorter_outages};
 use self::story::{KeySteps, NOTABLE_LATENESS};
 use self::sweep::{Strike, Sweep};
@@ -106,7 +110,8 @@ impl Explorer {
     ///
     /// Without a violation, the verdict is [`IncompleteReason::NoViolation`], even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
-    /// of all series whether enough was exercised.
+    /// of all series whether enough was exercised. A violation comes with the episodes that
+    /// [repeat](Self::repeat_episodes) it.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -116,10 +121,24 @@ impl Explorer {
         series: Series,
         profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
+    ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
+        self.run_series(series, profile, &mut |run| {
+            run.run_episodes(series, progress)
+        })
+    }
+
+    /// Does the work of [`live`](Self::live) with the episodes that `play` runs.
+    fn run_series(
+        self,
+        series: Series,
+        profile: &WorkerProfile,
+        play: &mut Play<'_>,
+    ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
         let mut key_steps = KeySteps::default();
+        let mut episodes = None;
         let mut found = self.run_limited(|run, limits| {
-            let (found, steps) = SeriesRun::new(run, limits, profile).run(series, progress)?;
+            let (found, steps, saved) = SeriesRun::new(run, limits, profile).run(series, play)?;
+            episodes = saved;
             key_steps = steps;
             Ok(found)
         })?;
@@ -133,9 +152,12 @@ impl Explorer {
             series: Some(series.number),
             series_steps: series.steps,
         });
-        Ok(found)
+        Ok((found, episodes))
     }
 }
+
+/// A function that runs the episodes of a series, up to the first one that does not pass.
+type Play<'a> = dyn FnMut(&mut SeriesRun<'_>) -> Result<(), Halt> + 'a;
 
 /// A run that violates a property.
 struct Failure {
@@ -255,18 +277,18 @@ impl<'a> SeriesRun<'a> {
     }
 
     /// Runs the episodes of a series, and shrinks the counterexample if one fails. Returns the
-    /// result, and the steps of the counterexample that the report must show.
+    /// result, the steps of the counterexample that the report must show, and its episodes.
     fn run(
         mut self,
         series: Series,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<(Exploration, KeySteps), ExploreError> {
+        play: &mut Play<'_>,
+    ) -> Result<(Exploration, KeySteps, Option<SavedEpisodes>), ExploreError> {
         self.run.global.config.recording = true;
         if series.fault == Some(FaultKind::Shutdown) {
             // The written rows show which jobs a worker leaves claimed.
             self.run.global.config.trace_level = TraceLevel::Rows;
         }
-        let halt = self.run_episodes(series, progress).err();
+        let halt = play(&mut self).err();
         if series.is_sweep && matches!(halt, Some(Halt::OutOfBudget)) {
             self.note_missing_solos();
         }
@@ -307,6 +329,7 @@ impl<'a> SeriesRun<'a> {
             notes.extend(self.run.difference_notes());
         }
         let mut key_steps = KeySteps::default();
+        let mut saved = None;
         let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
             format!(
                 "`{label}` continued after an error in its SQL, so some of its code may not have \
@@ -325,7 +348,10 @@ impl<'a> SeriesRun<'a> {
             Some(Halt::Failed(failure)) => {
                 let allowance = Allowance::part(series.shrinking_steps);
                 let plans = std::mem::take(&mut self.plans);
-                let failure = self.shrink(*failure, plans)?;
+                let failure = match series.shrinking_steps {
+                    0 => *failure,
+                    _ => self.shrink(*failure, plans)?,
+                };
                 drop(allowance);
                 let property = failure
                     .stall()
@@ -337,6 +363,7 @@ impl<'a> SeriesRun<'a> {
                 let episode = tally.counts.episodes;
                 let story = story::tell(&self.run.global, &failure, &violation, series, episode);
                 key_steps = story.steps;
+                saved = Some(SavedEpisodes::of(&failure, series, episode, &self.tally));
                 notes.splice(0..0, story.notes);
                 notes.extend(invalid_sql.map(Note::coverage));
                 violation.into()
@@ -386,7 +413,7 @@ impl<'a> SeriesRun<'a> {
         found.notes = notes;
         found.faults = tally.faults;
         found.add_leftovers(leftover);
-        Ok((found, key_steps))
+        Ok((found, key_steps, saved))
     }
 
     /// Returns the names of the `sometimes` properties that have occurred.
@@ -660,6 +687,7 @@ impl<'a> SeriesRun<'a> {
         let global = &mut self.run.global;
         global.undo_to(self.initial.0);
         self.deployment = Deployment::new(global);
+        self.deployment.number = self.deployments;
         self.tally.statements.retain_open(|_| false);
         let mut started = self.run.checks.check_state(global);
         if self.deployments > 0 {
@@ -677,6 +705,7 @@ impl<'a> SeriesRun<'a> {
             bounds,
             ..
         } = &mut *self.run;
+        self.deployment.plans.push(plan.clone());
         let known = (&mut self.deployment, &mut self.tally);
         let episode = Episode::new((global, checks), known, bounds, plan);
         let stopped = |reason: String| Err(Halt::stopped(reason));

@@ -200,7 +200,7 @@ impl SeriesRun<'_> {
 
     /// Runs the last of `plans`, which is a solo. The others are the episodes of the current run. A
     /// failure has a [stall](Failure::stall) only if all of them pass without their faults.
-    fn run_solo(&mut self, plans: &[Plan]) -> Result<(), Halt> {
+    pub(super) fn run_solo(&mut self, plans: &[Plan]) -> Result<(), Halt> {
         let mut failure = match self.episode(&plans[plans.len() - 1]) {
             Err(Halt::Failed(failure)) if failure.stall().is_some() => failure,
             result => return result,

@@ -1,0 +1,137 @@
+//! Tests `ROWLOCK_REPLAY`, which runs programs only in the saved order of a violation.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use crate::programs::{LOST_UPDATE, assert_reports, directory, rowlock, run, shell_command};
+
+const FILE: &str = "out/schema-postgres-read-committed.schedule";
+const REPEATED: &str = "only the saved order was run";
+
+/// A check that has failed, and has saved its order.
+struct Failed {
+    directory: TempDir,
+    options: &'static [&'static str],
+}
+
+impl Failed {
+    /// Checks a program, and requires that its violation can be replayed.
+    fn check(options: &'static [&'static str], statements: &str) -> Failed {
+        let directory = directory();
+        let saving = [options, &["--write-schedules=out"]].concat();
+        let (_, text) = run(directory.path(), &saving, &shell_command(statements));
+        assert!(
+            text.contains(&format!("replay it: ROWLOCK_REPLAY={FILE} rowlock run ")),
+            "{text}"
+        );
+        let failed = Failed { directory, options };
+        assert_reports(&failed.replay(&[], statements), 1, &[REPEATED]);
+        failed
+    }
+
+    /// Returns the exit code of a replay with `more` options, and its output on one line.
+    fn replay(&self, more: &[&str], statements: &str) -> (i32, String) {
+        let mut command = crate::rowlock_command();
+        command
+            .current_dir(self.directory.path())
+            .env("ROWLOCK_REPLAY", FILE);
+        command
+            .args(["run", "--setup", "schema.sql"])
+            .args(self.options)
+            .args(more);
+        let output = command
+            .args(["--", "sh", "-c", &shell_command(statements)])
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (
+            output.status.code().unwrap(),
+            Vec::from_iter(text.split_whitespace()).join(" "),
+        )
+    }
+
+    fn replay_statements(&self) -> (i32, String) {
+        rowlock(self.directory.path(), &["replay", FILE, "--on=sim"])
+    }
+}
+
+#[test]
+fn the_order_of_a_race_fails_until_it_is_fixed_and_never_passes() {
+    let failed = Failed::check(
+        &["--at-end=SELECT n FROM counter WHERE n <> 2"],
+        LOST_UPDATE,
+    );
+    let atomic = LOST_UPDATE.replace(":last", "n");
+    assert_reports(&failed.replay(&[], &atomic), 3, &["no longer fails"]);
+    let locked = LOST_UPDATE.replace("FROM counter", "FROM counter FOR UPDATE");
+    assert_reports(&failed.replay(&[], &locked), 3, &["could not follow"]);
+    assert_reports(
+        &failed.replay(&["--count=3"], LOST_UPDATE),
+        3,
+        &["does not apply"],
+    );
+    assert_reports(&failed.replay_statements(), 0, &["confirmed"]);
+}
+
+#[test]
+fn a_timeout_in_the_client_is_replayed() {
+    let options = &["--count=1", "--never=SELECT n FROM counter WHERE n > 1"];
+    Failed::check(
+        options,
+        "SELECT 1; retry-after 5 UPDATE counter SET n = n + 1",
+    );
+}
+
+#[test]
+fn a_replay_does_not_oversleep_a_timer_that_has_become_shorter() {
+    let worker = "UPDATE counter SET due = now(); sleep 60; \
+                  UPDATE counter SET n = 1 WHERE now() > due + interval '30 s'";
+    let options = &[
+        "--count=1",
+        "--faults=none",
+        "--never=SELECT n FROM counter WHERE n = 1",
+    ];
+    let replayed = Failed::check(options, worker).replay(&[], &worker.replace("60", "10"));
+    assert_reports(&replayed, 3, &["could not follow"]);
+}
+
+#[test]
+fn a_job_that_is_recovered_after_the_saved_steps_is_not_lost() {
+    let worker = "UPDATE counter SET due = now() + interval '9 years' WHERE due IS NULL OR due < now() \
+                  RETURNING n; poll 3000; DELETE FROM counter; again";
+    let options = &[
+        "--rows=DELETE FROM counter",
+        "--enqueue=INSERT INTO counter VALUES ({n})",
+        "--at-end=SELECT n FROM counter",
+        "--faults=crash",
+        "--only-series=2",
+    ];
+    let failed = Failed::check(options, worker);
+    let recovering = worker.replace("9 years", "5 hours");
+    assert_reports(&failed.replay(&[], &recovering), 3, &["no longer fails"]);
+}
+
+#[test]
+fn an_episode_of_a_program_that_exits_is_replayed() {
+    let options = &[
+        "--count=1",
+        "--at-end=SELECT n FROM counter WHERE n <> 2",
+        "--only-series=2",
+    ];
+    Failed::check(
+        options,
+        "SELECT 1; retry-after 5 UPDATE counter SET n = n + 2",
+    );
+}
+
+#[test]
+fn an_order_with_a_secret_is_saved_without_its_values() {
+    let failed = Failed::check(
+        &[],
+        &format!("SELECT 'postgres://me:s3cretPw91@db/x'; {LOST_UPDATE}"),
+    );
+    let text = fs::read_to_string(failed.directory.path().join(FILE)).unwrap();
+    assert!(!text.contains("s3cretPw91"), "{text}");
+    assert_reports(&failed.replay_statements(), 3, &["needs its programs"]);
+}

@@ -1,0 +1,395 @@
+//! Saves the order of a violation of programs, and decides when a check replays such an order: if
+//! `ROWLOCK_REPLAY` names its file, or if it is the *regression file* of a test.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{env, io};
+
+use rowlock_model::{Guarantee, redact};
+use rowlock_program::shell_word;
+use rowlock_real::search::has_disruption;
+use rowlock_reports::check::CaseReport;
+use rowlock_reports::status::Status;
+use rowlock_scenarios::scenario::{Process, SetupStep};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::check::{Checker, add_failure};
+use super::suite::{self, Search, SelectedCase};
+use super::{
+    Case, CheckOptions, Failure, Origin, Scenario, ScheduleFile, TryFixes, live, schedule_file,
+    schedule_file_name,
+};
+use crate::output::file::{self, Access};
+use crate::saved_order::{self, Conditions, NEEDS_PROGRAMS, SavedOrder, condition, outline};
+use crate::{Exploration, Verdict, Violation};
+
+const REPLAY_VARIABLE: &str = "ROWLOCK_REPLAY";
+
+/// The variable that names the directory of the regression files, or is `off`.
+const REGRESSIONS_VARIABLE: &str = "ROWLOCK_REGRESSIONS";
+
+/// The number of characters from the end of a test's name that the names of its files have.
+const NAME_LENGTH_MAX: usize = 80;
+
+/// One check that a test makes.
+#[derive(Clone, Debug)]
+pub struct TestCheck {
+    /// The name of the check, which can be a part of a file name.
+    stem: String,
+    regression_file: Option<PathBuf>,
+}
+
+impl TestCheck {
+    /// Describes the check whose `name` is unique in its `project`. If the test `expects_pass`, the
+    /// check has a regression file, unless `ROWLOCK_REGRESSIONS` is `off`.
+    pub fn new(name: &str, project: &Path, expects_pass: bool) -> TestCheck {
+        let masked = redact::mask(name);
+        let words = masked.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let readable = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+        let start = readable.len().saturating_sub(NAME_LENGTH_MAX);
+        let stem = format!("{}-{}", &readable[start..], checksum(name));
+        let directory = env::var_os(REGRESSIONS_VARIABLE).filter(|value| !value.is_empty());
+        let directory = directory.unwrap_or_else(|| "rowlock-regressions".into());
+        TestCheck {
+            regression_file: (expects_pass && directory != "off")
+                .then(|| project.join(directory).join(format!("{stem}.schedule"))),
+            stem,
+        }
+    }
+}
+
+fn replay_path() -> Option<OsString> {
+    env::var_os(REPLAY_VARIABLE).filter(|path| !path.is_empty())
+}
+
+/// Returns six characters that distinguish `text` in a file name.
+fn checksum(text: &str) -> String {
+    format!("{:06x}", xxh3_64(text.as_bytes()) >> 40)
+}
+
+impl CheckOptions {
+    /// Makes this check a replay if `ROWLOCK_REPLAY` names a saved order. A relative path starts at
+    /// `project`. A [test](Self::test) ignores the orders of other tests.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or is not a schedule of programs.
+    pub fn read_replay_variable(&mut self, project: &Path) -> Result<(), Failure> {
+        let Some(path) = replay_path() else {
+            return Ok(());
+        };
+        let path = project.join(path);
+        let file = saved_order::read_file(&path)?;
+        let owner = saved_order::text_of(&file.conditions, "test");
+        if self
+            .test
+            .as_ref()
+            .is_none_or(|test| owner == Some(&test.stem))
+        {
+            self.replay(SavedOrder::new(&path, file)?);
+        }
+        Ok(())
+    }
+
+    fn replay(&mut self, saved: SavedOrder) {
+        self.seeds = None;
+        self.explore.program_seed = saved.seed;
+        self.explore.saved_order = Some(Arc::new(saved));
+        // Each candidate fix would need a search.
+        if self.fixes != TryFixes::Never {
+            self.fixes = TryFixes::AdviceOnly;
+        }
+    }
+
+    /// Returns false if this check is a replay whose order belongs to another case.
+    pub(super) fn may_replay(&self, scenario: &Scenario, case: &Case) -> bool {
+        let is_same = |saved: &str, current: &str| redact::mask(saved) == redact::mask(current);
+        self.explore.saved_order.as_ref().is_none_or(|saved| {
+            let file = &saved.file;
+            // The title of `rowlock run` is its command line, which a fix may change. A fix may also
+            // change the isolation level of the only case.
+            let is_scenario = self.origin != Origin::Files || is_same(&file.title, &scenario.title);
+            let is_case = is_same(&file.variant, &case.variant)
+                && file.database == case.database
+                && file.isolation == case.isolation;
+            case.has_programs() && is_scenario && (is_case || scenario.cases.len() == 1)
+        })
+    }
+
+    fn regression_file(&self) -> Option<&Path> {
+        self.test.as_ref()?.regression_file.as_deref()
+    }
+}
+
+/// Returns whether a case fails because of its violation, which the baseline does not accept.
+fn fails_with_violation(report: &CaseReport) -> bool {
+    report.violation().is_some() && matches!(report.status(), Status::Fail | Status::Review)
+}
+
+impl Checker<'_> {
+    /// Like [`complete`](Self::complete), but first replays the regression file of the test, and calls
+    /// `search` only if that order does not fail. Returns `None` if `search` does.
+    pub(super) fn complete_after_regression(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        search: impl FnOnce() -> Option<Search>,
+    ) -> Option<CaseReport> {
+        if replay_path().is_some()
+            && self.config.test.is_some()
+            && self.config.explore.saved_order.is_none()
+        {
+            self.progress.notify(&format!(
+                "{REPLAY_VARIABLE} names the order of another check, so this one searches as usual"
+            ));
+        }
+        let path = self.config.regression_file();
+        let Some(path) =
+            path.filter(|path| path.exists() && self.config.explore.saved_order.is_none())
+        else {
+            return Some(self.complete(selected, search()?));
+        };
+        let (mut report, text) = match self.replay_regression(selected, path) {
+            Ok(report) => (
+                report,
+                "its order still fails; delete the file to search instead".to_owned(),
+            ),
+            Err(reason) => {
+                self.progress.notify(&format!(
+                    "searching as usual after {}: {reason}",
+                    path.display()
+                ));
+                (
+                    self.complete(selected, search()?),
+                    format!("{reason}; the usual search followed"),
+                )
+            }
+        };
+        if let Some(result) = &mut report.result {
+            result.notes.push(format!(
+                "the regression file {} was tried first: {text}",
+                path.display()
+            ));
+        }
+        Some(report)
+    }
+
+    /// Returns the report of the order at `path` if that order fails, and otherwise why it does not.
+    fn replay_regression(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        path: &Path,
+    ) -> Result<CaseReport, String> {
+        let saved = saved_order::read_file(path).and_then(|file| SavedOrder::new(path, file));
+        let mut config = self.config.clone();
+        config.replay(
+            saved.map_err(|_| "the file is invalid, or is from another version of Rowlock")?,
+        );
+        let search = suite::search_alone(&config, selected, self.progress, &|_, _| {});
+        let mut checker = Checker::new(&config, self.progress, 1);
+        checker.servers = std::mem::take(&mut self.servers);
+        let report = checker.complete(selected, search);
+        self.servers = checker.servers;
+        if fails_with_violation(&report) {
+            return Ok(report);
+        }
+        self.config.html.discard_case();
+        Err(match report.exploration().map(|found| &found.verdict) {
+            Some(Verdict::Incomplete(reason)) => reason.to_string(),
+            Some(other) => format!("the replay has the result `{other}`"),
+            None => "the replay could not be run".to_owned(),
+        })
+    }
+
+    /// Saves the order of the violation in `report`, if it is one of programs and the options call for
+    /// a file. `conditions` are those of the stage that has found the violation.
+    pub(super) fn save_order(
+        &self,
+        selected: &SelectedCase<'_>,
+        conditions: Conditions,
+        report: &mut CaseReport,
+    ) {
+        let config = self.config;
+        let is_wanted = config.write_schedules.is_some()
+            || config.test.is_some()
+            || self.wants_replay_hint(report);
+        let Some((found, violation)) = report.exploration().zip(report.violation()) else {
+            return;
+        };
+        // One order cannot show that a process never makes progress.
+        let needs_search = matches!(
+            violation.property.guarantee(),
+            Some(Guarantee::CanFinish | Guarantee::NoStarvation)
+        );
+        if !is_wanted || !selected.case.has_programs() {
+            return;
+        }
+        let mut notes = Vec::new();
+        let path = match &config.explore.saved_order {
+            Some(saved) => Ok(saved.path.clone()),
+            None if needs_search
+                || conditions.is_empty()
+                || !selected.case.processes.iter().any(Process::is_program) =>
+            {
+                if let Some(result) = report
+                    .result
+                    .as_mut()
+                    .filter(|_| config.write_schedules.is_some())
+                {
+                    result.notes.push("no schedule file is written, because one order of programs cannot repeat this violation".to_owned());
+                }
+                return;
+            }
+            None => {
+                let file = self.order_file(selected, (found, violation), conditions);
+                let regression = config
+                    .regression_file()
+                    .filter(|_| fails_with_violation(report));
+                notes.extend(regression.map(|path| write_regression(path, &file)));
+                self.write_order(selected, file)
+            }
+        };
+        let path = path.map_err(|error| format!("the order could not be saved: {error}"));
+        match &path {
+            Err(message) if config.write_schedules.is_some() => {
+                add_failure(report, Failure::Io(message.clone()))
+            }
+            Err(message) => notes.push(message.clone()),
+            Ok(_) => {}
+        }
+        if let Some(result) = &mut report.result {
+            result.schedule_file = path.ok();
+            result.notes.extend(notes);
+        }
+    }
+
+    fn order_file(
+        &self,
+        selected: &SelectedCase<'_>,
+        (found, violation): (&Exploration, &Violation),
+        conditions: Conditions,
+    ) -> ScheduleFile {
+        let case = selected.case;
+        let mut file = schedule_file(selected.scenario, case, violation);
+        // The title of a check in Node.js is its command line, which a regression file must not have.
+        if let Some(test) = &self.config.test {
+            file.title = test.stem.as_str().into();
+        }
+        file.setup = setup_script(selected, found).map(Into::into);
+        let obstacle = if case.has_programs_on_sqlite() {
+            Some(
+                "programs on SQLite are scheduled at their file locks, not at their statements"
+                    .to_owned(),
+            )
+        } else if has_disruption(&violation.schedule.events) {
+            Some("the run has an outage or a shutdown".to_owned())
+        } else if file.setup.is_none() {
+            Some("a program or a real server has created the tables".to_owned())
+        } else {
+            found
+                .scope
+                .live
+                .and_then(|_| live::obstacle(case, violation))
+        };
+        let all = &mut file.conditions;
+        all.extend(
+            self.config
+                .test
+                .iter()
+                .map(|test| condition("test", &test.stem)),
+        );
+        all.extend(saved_order::conditions_of(case));
+        all.push(condition(
+            "seed",
+            selected
+                .named
+                .seed
+                .unwrap_or(self.config.explore.program_seed),
+        ));
+        all.extend(conditions);
+        all.extend(obstacle.map(|reason| condition(NEEDS_PROGRAMS, reason)));
+        file
+    }
+
+    /// Writes `order`, or only its outline if it contains a secret, and returns the path of the file.
+    fn write_order(
+        &self,
+        selected: &SelectedCase<'_>,
+        mut order: ScheduleFile,
+    ) -> io::Result<String> {
+        let secrets = redact::known();
+        let outline = outline::of(&order, &secrets);
+        let name = match &self.config.test {
+            Some(test) => format!("{}.schedule", test.stem),
+            None => schedule_file_name(&selected.named),
+        };
+        let path = match &self.config.write_schedules {
+            Some(directory) => directory.join(name),
+            // Unrelated checks share this directory, and often their name, such as `schema.sql`.
+            None => {
+                let extension = format!("{}.schedule", checksum(&outline.to_string()));
+                file::default_directory()?
+                    .join(name)
+                    .with_extension(extension)
+            }
+        };
+        if outline::has_secret(&order, &secrets) {
+            order = outline;
+        }
+        file::replace(&path, order.to_string().as_bytes(), Access::Default)?;
+        Ok(path.display().to_string())
+    }
+
+    /// Returns the command that runs the programs only in the order that is saved at `path`.
+    pub(super) fn replaying_command(&self, selected: &SelectedCase<'_>, path: &str) -> String {
+        let mut arguments = self.config.arguments.clone();
+        // `rowlock merge` does not have the command line of its shards.
+        if arguments.is_empty() {
+            arguments
+                .extend(["check", "--allow-programs", &selected.named.file].map(str::to_owned));
+            let guarantees = Vec::from_iter(
+                self.config
+                    .explore
+                    .guarantees
+                    .iter()
+                    .map(ToString::to_string),
+            );
+            arguments.extend(
+                (!guarantees.is_empty()).then(|| format!("--guarantee={}", guarantees.join(","))),
+            );
+        }
+        let words = arguments
+            .iter()
+            .map(|word| format!(" {}", shell_word(&redact::mask(word))));
+        format!(
+            "{REPLAY_VARIABLE}={} rowlock{}",
+            shell_word(path),
+            String::from_iter(words)
+        )
+    }
+}
+
+/// Returns the SQL that has created the initial state of the run in `found`, or `None` if the setup
+/// needs a program or a real server.
+fn setup_script(selected: &SelectedCase<'_>, found: &Exploration) -> Option<String> {
+    let case = match found.scope.live {
+        Some(_) => selected.case.clone(),
+        None => selected.case.with_first_job(&selected.scenario.source),
+    };
+    let is_sql = case
+        .setup_steps
+        .iter()
+        .all(|step| matches!(step, SetupStep::Script(_)));
+    let scripts = Vec::from_iter(case.setup_scripts().map(|script| &*script.text));
+    (is_sql && !selected.is_imported).then(|| scripts.join("\n;\n"))
+}
+
+/// Writes the outline of `order`, since regression files are meant to be committed. Returns a note
+/// for the report.
+fn write_regression(path: &Path, order: &ScheduleFile) -> String {
+    let text = outline::of(order, &redact::known()).to_string();
+    let shown = path.display();
+    match file::replace(path, text.as_bytes(), Access::Default) {
+        Ok(()) => format!("this order is saved in {shown}, which later runs of the test try first"),
+        Err(error) => format!("the regression file {shown} could not be written: {error}"),
+    }
+}

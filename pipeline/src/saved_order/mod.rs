@@ -1,0 +1,252 @@
+//! A *saved order* is the schedule file of a violation of programs. A later check can run the programs
+//! in that order alone, which is a *replay*.
+//!
+//! The `with` headers of the file tell the [stage](Finder) that has found the violation how to repeat
+//! its run. The events show whether the replay has taken the same steps.
+
+pub(crate) mod outline;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+use std::path::Path;
+use std::str::FromStr;
+
+use rowlock_explorer::SavedEpisodes;
+use rowlock_model::fault::FaultTable;
+use rowlock_model::redact;
+use rowlock_model::scope::duration_text;
+use rowlock_real::search::SavedMoves;
+use rowlock_wire::explore::SeedOptions;
+
+use crate::run::{Attempt, Case, CaseOutcome, Failure, ScheduleFile};
+use crate::{Event, Exploration, IncompleteReason, Note, Scope, Verdict, input};
+
+/// The names and values of the `with` headers of a schedule file.
+pub(crate) type Conditions = Vec<(String, String)>;
+
+/// The condition that says why `rowlock replay` cannot run the statements without their programs.
+pub(crate) const NEEDS_PROGRAMS: &str = "needs-programs";
+
+pub(crate) fn condition(name: &str, value: impl Display) -> (String, String) {
+    (name.to_owned(), value.to_string())
+}
+
+/// Returns the text of the condition `name`, if there is one.
+pub(crate) fn text_of<'a>(conditions: &'a Conditions, name: &str) -> Option<&'a str> {
+    let (_, value) = conditions.iter().find(|(other, _)| other == name)?;
+    Some(value)
+}
+
+fn optional<T: FromStr<Err: Display>>(
+    conditions: &Conditions,
+    name: &str,
+) -> Result<Option<T>, String> {
+    let value = text_of(conditions, name).map(str::parse).transpose();
+    value.map_err(|error| format!("the header `with {name}` is invalid: {error}"))
+}
+
+fn required<T: FromStr<Err: Display>>(conditions: &Conditions, name: &str) -> Result<T, String> {
+    optional(conditions, name)?.ok_or_else(|| format!("the header `with {name}` is missing"))
+}
+
+/// The stage of a check that has found a violation, with what that stage needs to repeat the run.
+#[derive(Clone, Debug)]
+pub(crate) enum Finder {
+    /// The search on the simulator, which follows the events of the file.
+    Search {
+        wakeups: Option<u32>,
+        delays: u32,
+        clock: u32,
+        sends_pings: bool,
+        seeds: SeedOptions,
+    },
+    Episodes {
+        sends_pings: bool,
+        episodes: SavedEpisodes,
+    },
+    /// The search on a real server or on SQLite.
+    Server {
+        wakeups: Option<u32>,
+        delays: Option<u32>,
+        moves: SavedMoves,
+    },
+}
+
+impl Finder {
+    pub(crate) fn to_conditions(&self) -> Conditions {
+        let if_some = |name, value: &Option<u32>| value.map(|value| condition(name, value));
+        let mut all = Conditions::new();
+        match self {
+            Finder::Search {
+                wakeups,
+                delays,
+                clock,
+                sends_pings,
+                seeds,
+            } => {
+                all.push(condition("stage", "search"));
+                all.extend(if_some("wakeups", wakeups));
+                all.push(condition("delays", delays));
+                all.push(condition("clock", clock));
+                all.push(condition("pings", sends_pings));
+                all.push(condition("seeds", serde_json::json!(seeds)));
+            }
+            Finder::Episodes {
+                sends_pings,
+                episodes,
+            } => {
+                all.push(condition("stage", "episodes"));
+                all.push(condition("pings", sends_pings));
+                all.push(condition("episodes", episodes));
+            }
+            Finder::Server {
+                wakeups,
+                delays,
+                moves,
+            } => {
+                all.push(condition("stage", "server"));
+                all.extend(if_some("wakeups", wakeups));
+                all.extend(if_some("delays", delays));
+                all.push(condition("moves", moves));
+            }
+        }
+        all
+    }
+
+    pub(crate) fn read(all: &Conditions) -> Result<Finder, String> {
+        Ok(match text_of(all, "stage") {
+            Some("search") => Finder::Search {
+                wakeups: optional(all, "wakeups")?,
+                delays: required(all, "delays")?,
+                clock: required(all, "clock")?,
+                sends_pings: required(all, "pings")?,
+                seeds: serde_json::from_value(required(all, "seeds")?)
+                    .map_err(|error| error.to_string())?,
+            },
+            Some("episodes") => Finder::Episodes {
+                sends_pings: required(all, "pings")?,
+                episodes: required(all, "episodes")?,
+            },
+            Some("server") => Finder::Server {
+                wakeups: optional(all, "wakeups")?,
+                delays: optional(all, "delays")?,
+                moves: required(all, "moves")?,
+            },
+            _ => {
+                return Err(
+                    "this is not a schedule of programs; run it with `rowlock replay`".to_owned(),
+                );
+            }
+        })
+    }
+}
+
+/// Returns the conditions that a case must share with a saved order. Otherwise the order could, for
+/// example, crash a worker in a check that no longer allows crashes.
+pub(crate) fn conditions_of(case: &Case) -> Conditions {
+    let labels = Vec::from_iter(case.processes.iter().map(|process| &*process.label));
+    vec![
+        condition("database", case.database),
+        condition("processes", labels.join(" ")),
+        condition(
+            "enqueue",
+            case.live.enqueue.is_some() || case.live.has_first_job,
+        ),
+        condition("faults", case.bounds.fault_list()),
+        condition("max-delay", duration_text(case.bounds.max_delay_ms)),
+    ]
+}
+
+/// The order in which programs have violated a property in an earlier check.
+#[derive(Clone, Debug)]
+pub struct SavedOrder {
+    /// The path of the file, for messages.
+    pub(crate) path: String,
+    pub(crate) file: ScheduleFile,
+    /// The seed of the earlier check.
+    pub(crate) seed: u64,
+    pub(crate) finder: Finder,
+}
+
+/// Reads the schedule file at `path`.
+pub(crate) fn read_file(path: &Path) -> Result<ScheduleFile, Failure> {
+    let source = input::read_source(path).map_err(|problem| Failure::Files(vec![*problem]))?;
+    ScheduleFile::parse(source).map_err(|error| Failure::Files(input::diagnostics(&error)))
+}
+
+impl SavedOrder {
+    /// Reads the conditions of `file`, which is at `path`.
+    pub(crate) fn new(path: &Path, file: ScheduleFile) -> Result<SavedOrder, Failure> {
+        let path = path.display().to_string();
+        let invalid = |problem| Failure::Usage(format!("{path}: {problem}"));
+        Ok(SavedOrder {
+            finder: Finder::read(&file.conditions).map_err(invalid)?,
+            seed: required(&file.conditions, "seed").map_err(invalid)?,
+            path,
+            file,
+        })
+    }
+
+    /// Returns the result of a replay that cannot begin because `case` has changed, if it has.
+    pub(crate) fn mismatch(&self, case: &Case) -> Option<Attempt> {
+        conditions_of(case).into_iter().find_map(|(name, now)| {
+            let then = text_of(&self.file.conditions, &name).unwrap_or_default();
+            (then != now).then(|| {
+                inapplicable(&format!(
+                    "it was saved with {name} `{then}`, and this check has `{now}`"
+                ))
+            })
+        })
+    }
+
+    /// Completes the result of a replay that has run these `events`. Without a violation, the verdict
+    /// becomes `incomplete`, since one order proves nothing about the others.
+    pub(crate) fn conclude(&self, found: &mut Exploration, events: &[Event]) {
+        let saved = &self.file.schedule.events;
+        let departure = outline::departure(saved, events).map(|at| {
+            format!(
+                "could not follow the saved order at step {} of {}",
+                at + 1,
+                saved.len()
+            )
+        });
+        found.faults = FaultTable::default();
+        let has_ended = found.verdict.is_clean_sample()
+            || found.verdict == Verdict::Incomplete(IncompleteReason::OneSchedule);
+        let reason = match (&found.verdict, departure) {
+            (Verdict::Unsupported(_), _) => return,
+            (Verdict::Violated(now) | Verdict::Review(now), departure) => {
+                let then = &self.file.property;
+                if redact::mask(now.property.name()) != redact::mask(then) {
+                    found.notes.push(Note::hint(format!(
+                        "this is another failure than the saved one, which violated `{then}`"
+                    )));
+                }
+                let text = departure.map_or_else(
+                    || "only the saved order was run".to_owned(),
+                    |text| format!("the replay {text}, but its run fails too"),
+                );
+                return found.notes.push(Note::hint(text));
+            }
+            (_, Some(text)) if has_ended => {
+                format!("the replay {text}; the program has changed, or is not deterministic")
+            }
+            (_, None) if has_ended => {
+                "the saved order no longer fails, which says nothing about other orders".to_owned()
+            }
+            (Verdict::Incomplete(reason), _) => {
+                format!("the replay could not follow the saved order: {reason}")
+            }
+            (other, _) => format!("the replay could not follow the saved order: {other}"),
+        };
+        found.verdict = Verdict::stopped(reason);
+        found.notes.clear();
+    }
+}
+
+/// Returns the result of a replay whose order does not apply to the check, for this `reason`.
+pub(crate) fn inapplicable(reason: &str) -> Attempt {
+    let verdict = Verdict::stopped(format!("the saved order does not apply: {reason}"));
+    CaseOutcome::Done(Exploration::new(verdict, Scope::default()), Vec::new()).into()
+}

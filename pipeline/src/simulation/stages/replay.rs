@@ -1,0 +1,103 @@
+//! Runs a saved order on the simulator, in place of the stages of a check.
+
+use rowlock_explorer::OnProgress;
+use rowlock_model::work::Allowance;
+use rowlock_reports::Diagnostic;
+
+use super::{Attempt, CaseOutcome, Check, Next, PlanMode, Rejected, Runner, programs};
+use crate::saved_order::{Finder, SavedOrder, inapplicable};
+
+impl Check<'_> {
+    /// Returns what a later check needs to repeat a run of the last search.
+    pub(super) fn finder(&self) -> Finder {
+        let further = self.taken.iter().rev().find_map(|next| match next {
+            Next::FurtherDelays(count) => Some(*count),
+            _ => None,
+        });
+        Finder::Search {
+            wakeups: self.options.programs.wakeups,
+            delays: further.or(self.case.bounds.delays).unwrap_or(1),
+            clock: self.case.bounds.clock,
+            sends_pings: self.seeds.sends_pings,
+            seeds: self.seeds.options(),
+        }
+    }
+
+    /// Runs the programs in the `saved` order, and returns the result of the check.
+    pub(super) fn replay(
+        mut self,
+        saved: &SavedOrder,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Attempt {
+        if let Some(mismatch) = saved.mismatch(self.original) {
+            return mismatch;
+        }
+        let from_variable = || std::env::var("ROWLOCK_PLANS").ok()?.parse().ok();
+        let plans = self
+            .options
+            .plans
+            .or(self.case.plans)
+            .or_else(from_variable);
+        if !saved.file.schedule.plans.is_empty() && plans != Some(PlanMode::All) {
+            return inapplicable(
+                "it needs another query plan, and this check does not require all plans",
+            );
+        }
+        // The episode that has found the violation may have overdrawn the budget.
+        let _allowance = Allowance::part(self.meter.left_with_overdraft());
+        let mut attempt = match &saved.finder {
+            Finder::Search {
+                wakeups,
+                clock,
+                sends_pings,
+                seeds,
+                ..
+            } => {
+                self.options.programs.wakeups = *wakeups;
+                if self.case.has_default_clock {
+                    self.case.bounds.clock = *clock;
+                }
+                self.seeds.sends_pings = *sends_pings;
+                self.seeds.restore(seeds.clone());
+                self.replay_search(on_progress)
+            }
+            Finder::Episodes {
+                sends_pings,
+                episodes,
+            } => {
+                match Runner::load(
+                    self.scenario,
+                    self.original,
+                    self.is_imported,
+                    &self.options,
+                ) {
+                    Ok(runner) => runner.run_series(episodes.series(), *sends_pings, on_progress),
+                    Err(failed) => *failed,
+                }
+            }
+            // The check moves to a real server, as the earlier one has.
+            Finder::Server { .. } => {
+                let problem = Diagnostic::file(&*saved.path, "the saved order needs a real server");
+                Rejected::Statement.with(CaseOutcome::Unsupported(problem))
+            }
+        };
+        if let Some(found) = attempt.found_mut() {
+            found.counts.steps = self.meter.used();
+        }
+        attempt
+    }
+
+    /// Follows the order of a search. Of the later stages, only those run that can withdraw a
+    /// violation, because it is due to a shortcut of the recording or to a random choice.
+    fn replay_search(&mut self, on_progress: &mut OnProgress<'_>) -> Attempt {
+        let mut attempt = self.search_anew(on_progress);
+        while let Some(next @ (Next::SendPings | Next::SeparateSeeds(_) | Next::MoreSeeds { .. })) =
+            self.next(&attempt)
+        {
+            self.taken.push(next.clone());
+            self.take(&next, &mut attempt, on_progress);
+        }
+        programs::conclude(&self.case, &self.options, &self.seeds, &mut attempt);
+        attempt
+    }
+}
