@@ -2,6 +2,7 @@
 "use strict";
 
 const { spawn } = require("node:child_process");
+const { createHash } = require("node:crypto");
 const fs = require("node:fs");
 const os = require("node:os");
 const path = require("node:path");
@@ -143,6 +144,27 @@ function describe({ case: found, counterexample }) {
   return lines.filter(Boolean).join("\n");
 }
 
+const shellWord = (word) => (/^[\w./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+/** Returns the command that runs the current file of tests again, as far as the runner reveals it. */
+function testCommand() {
+  if (process.env.VITEST) return "npx vitest run";
+  if (process.env.JEST_WORKER_ID) return "npx jest";
+  const script = process.argv[1];
+  if (!script || script.includes("node_modules")) return "npm test";
+  return `node ${process.env.NODE_TEST_CONTEXT ? "--test " : ""}${shellWord(path.relative(".", script))}`;
+}
+
+/**
+ * Returns a name for a check that is the same in every run and in every copy of the project. Test
+ * runners have no common way to name the current test, so the name is a digest of what is checked.
+ */
+function checkName(program, cwd, words) {
+  const subject = words.filter((word) => !/^--(confirm$|budget=|max-time=|seed=|search-first$|expects-pass$)/.test(word));
+  const text = [cwd, ...subject, ...program].join("\n").replaceAll(process.execPath, "node").replaceAll(process.cwd(), ".");
+  return `check ${createHash("sha256").update(text).digest("hex").slice(0, 8)}`;
+}
+
 function makeResult(objects, diagnostics, htmlReport) {
   const { case: found, confirmation, fixes } = objects;
   const counts = Object.entries(found.counts ?? {}).filter(([, count]) => /^\d+$/.test(count));
@@ -151,6 +173,7 @@ function makeResult(objects, diagnostics, htmlReport) {
     describe(objects),
     confirmation?.message,
     fixes?.text?.trim(),
+    found.schedule_file && `replay it: ROWLOCK_REPLAY=${shellWord(found.schedule_file)} ${testCommand()}`,
     htmlReport && `HTML report: ${htmlReport}`,
   ];
   return {
@@ -184,6 +207,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   const program = typeof command === "string" ? ["sh", "-c", command] : command;
   const words = Object.entries(others).flatMap(toArguments);
   cwd = filePath(cwd);
+  words.push(`--test-name=${checkName(program, cwd, words)}`);
   const temporary = html ? undefined : fs.mkdtempSync(path.join(os.tmpdir(), "rowlock-"));
   const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
   let htmlReport;
@@ -221,13 +245,13 @@ function checkThoroughly({ budget, options = [], ...others }, ...words) {
 }
 
 async function assertHolds(options) {
-  const result = await checkThoroughly(options, "--search-first");
+  const result = await checkThoroughly(options, "--search-first", "--expects-pass");
   if (!result.passes || result.verdict === "no-violation") failToPass("holds", result);
   return result;
 }
 
-async function assertNoViolation(options) {
-  const result = await check(options);
+async function assertNoViolation({ options = [], ...others }) {
+  const result = await check({ ...others, options: [options, "--expects-pass"].flat() });
   if (!result.passes) failToPass("no violation", result);
   // Some test runners hide what a test that passes has written to the `console`.
   if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.claim}\n`);

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
-import { existsSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
-import { dirname } from "node:path";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
 import { RowlockError, assertHolds, assertNoViolation, assertViolated, check } from "../index.js";
 import { long, test } from "./support.cjs";
 
@@ -27,6 +28,17 @@ test("a race fails assertHolds with the counterexample", async () => {
   const [, report] = error.message.match(/\nHTML report: (.*)$/);
   assert.ok(existsSync(report));
   rmSync(dirname(report), { recursive: true });
+});
+
+test("a failure is saved, tried first, and replayed", async () => {
+  const directory = mkdtempSync(join(tmpdir(), "regressions-"));
+  const options = { ...claim, html: join(directory, "report.html"), env: { ROWLOCK_REGRESSIONS: directory } };
+  const { message } = await assertHolds(options).catch((error) => error);
+  await assert.rejects(assertNoViolation(options), /its order still fails/);
+  const [, file] = message.match(/\nreplay it: ROWLOCK_REPLAY='?(.*\.schedule)/);
+  const { report } = await check({ ...options, env: { ROWLOCK_REPLAY: file } });
+  assert.match(report, /only the saved order was run/);
+  rmSync(directory, { recursive: true });
 });
 
 test("its fix holds", async () => {

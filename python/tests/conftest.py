@@ -13,6 +13,7 @@ from rowlock import find_binary
 
 # The results must not depend on which servers are installed. A test that wants one says so.
 os.environ["ROWLOCK_REAL_SERVER"] = "never"
+os.environ["ROWLOCK_REGRESSIONS"] = "off"
 os.environ["ROWLOCK_FIXES"] = "never"
 if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
     os.environ["ROWLOCK_UNCONFINED"] = "1"

@@ -5,8 +5,11 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shlex
+import sys
 import tempfile
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Literal
@@ -34,6 +37,9 @@ _ASSERTION_BUDGET = 200_000
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed, inconclusive, and for review. Other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3, 6)
+_MAY_BE_SECRET = re.compile("://|=")
+
+_checks_per_test: Counter[str] = Counter()
 
 
 class Explorer:
@@ -370,8 +376,11 @@ class Explorer:
         __tracebackhide__ = True
         return self._check()
 
-    def _check(self, **defaults: object) -> Result:
-        """Runs the check. `defaults` are keys of the scenario, which the user's own override."""
+    def _check(self, *, expects_pass: bool = False, **defaults: object) -> Result:
+        """Runs the check. `defaults` are keys of the scenario, which the user's own override.
+
+        If the test `expects_pass`, the order of a violation is kept in a regression file.
+        """
         __tracebackhide__ = True
         if not self._processes:
             raise RowlockError("there is nothing to check; add a process")
@@ -382,6 +391,9 @@ class Explorer:
         functions = {name: p for name, p in programs.items() if isinstance(p, _child.Function)}
         _django.preload(self._database())
         hooks = [_sqlalchemy.prepare(self._database()), *self._hooks]
+        # The variable has the form `tests/test_shop.py::test_buy (call)`.
+        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" (")[0]
+        check_name = _next_check_name(test or self._title)
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
             file = Path(temporary, file_stem(self._title) + ".toml")
@@ -389,7 +401,8 @@ class Explorer:
             file.write_text(self._scenario(socket, **defaults), encoding="utf-8")
             command = [str(binary), "check", file.name, *self._arguments]
             command += ["--allow-programs", "--python-test", "--draw", f"--html={report}"]
-            command += [f"--project={self._project}"]
+            command += [f"--project={self._project}", f"--test-name={check_name}"]
+            command += ["--expects-pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
@@ -401,7 +414,7 @@ class Explorer:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
             has_finding = objects["case"]["verdict"] in ("violated", "review")
             html_report = _keep(report, self._html, self._title) if has_finding else None
-        return make_result(objects, stderr, html_report)
+        return make_result(objects, stderr, html_report, _test_command(test))
 
     def assert_holds(self) -> Result:
         """Runs the check, prints the verdict with the bounds of the search, and returns the result.
@@ -411,7 +424,7 @@ class Explorer:
                 exhaustive search.
         """
         __tracebackhide__ = True
-        result = self._check(budget=_ASSERTION_BUDGET, search_first=True)
+        result = self._check(expects_pass=True, budget=_ASSERTION_BUDGET, search_first=True)
         if not result or result.verdict == "no-violation":
             raise _unexpected("holds", result)
         print(result)
@@ -427,7 +440,7 @@ class Explorer:
             AssertionError: With the report, unless the result `passes <Result.passes>`.
         """
         __tracebackhide__ = True
-        result = self.check()
+        result = self._check(expects_pass=True)
         if not result:
             raise _unexpected("no violation", result)
         if result.verdict == "no-violation":
@@ -534,9 +547,25 @@ def file_stem(title: str) -> str:
     """Returns a file name without an extension that identifies a check."""
     # The parameters of a test can include a connection string, whose password must not be a part
     # of the name.
-    if found := re.search("://|=", title):
+    if found := _MAY_BE_SECRET.search(title):
         title = f"{title[: found.start()]}_{hashlib.sha256(title.encode()).hexdigest()[:4]}"
     return re.sub(r"\W+", "_", title)[-100:]
+
+
+def _next_check_name(test: str) -> str:
+    """Returns a name for the next check of `test` that is the same in every run."""
+    _checks_per_test[test] += 1
+    # The stem alone is the same for `test[1]` and `test[-1]`.
+    digest = hashlib.sha256(test.encode()).hexdigest()[:4]
+    return f"{file_stem(test)} {digest} {_checks_per_test[test]}"
+
+
+def _test_command(test: str) -> str:
+    """Returns the command that runs the test with this ID again, or else the current script."""
+    if not test:
+        return shlex.join(["python", sys.argv[0]])
+    # Parameters that may hold a password are left out, as in `file_stem`.
+    return shlex.join(["pytest", test.partition("[")[0] if _MAY_BE_SECRET.search(test) else test])
 
 
 def _keep(report: Path, destination: Path | None, title: str) -> Path | None:

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -102,8 +103,13 @@ def parse_objects(output: str) -> dict[str, Any]:
     return objects
 
 
-def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path | None) -> Result:
-    """Combines the JSON objects with standard error and the path of the HTML report, if any."""
+def make_result(
+    objects: Mapping[str, Any], diagnostics: str, html_report: Path | None, test_command: str
+) -> Result:
+    """Combines the JSON objects with standard error and the path of the HTML report, if any.
+
+    `test_command` is the shell command that runs the test again.
+    """
     case, confirmation = objects["case"], objects.get("confirmation", {})
     counts = case.get("counts", {})
     if "counterexample" in objects:
@@ -111,11 +117,13 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
         lines = [objects["counterexample"]["text"], *notes]
     else:
         lines = _describe(case)
+    order = case.get("schedule_file")
     parts = (
         diagnostics.strip(),
         "\n".join(lines).strip(),
         confirmation.get("message"),
         objects.get("fixes", {}).get("text", "").strip(),
+        f"replay it: ROWLOCK_REPLAY={shlex.quote(order)} {test_command}" if order else None,
         f"HTML report: {html_report}" if html_report else None,
     )
     return Result(
