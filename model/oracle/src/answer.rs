@@ -77,6 +77,10 @@ const RETRY_STATUSES: [u16; 5] = [409, 412, 423, 429, SERVICE_UNAVAILABLE];
 /// directly](is_call) has returned `False` or `None`.
 const NEGATIVE_CALL_STATUSES: [u16; 2] = [202, 203];
 
+/// The pseudo HTTP status with which a scan encodes that it could not make a [direct
+/// call](is_call), because the row of an argument no longer exists.
+const UNSTARTED_CALL_STATUS: u16 = 404;
+
 /// Matches the start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. The exit
 /// status alone does not reveal an uncaught exception, because these runtimes then exit with a
 /// status, such as 1, that a program can also choose on purpose.
@@ -272,6 +276,13 @@ impl Answer {
         let is_of_call = self.request.as_deref().is_some_and(is_call);
         self.kind != AnswerKind::Accepted
             || (is_of_call && self.http_status.is_some_and(is_negative))
+    }
+
+    /// Returns whether a scan has given this answer in place of a function that it could not
+    /// [call](is_call), because it could not load the arguments.
+    pub(crate) fn is_of_unstarted_call(&self) -> bool {
+        self.request.as_deref().is_some_and(is_call)
+            && self.http_status == Some(UNSTARTED_CALL_STATUS)
     }
 
     /// Returns whether this is a successful response to an HTTP `DELETE` request.

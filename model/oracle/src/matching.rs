@@ -162,8 +162,9 @@ impl Comparison<'_> {
     }
 
     /// Returns the reason why the request or process with the index `at` may have left its work
-    /// undone, or `None` if its work must be present.
-    fn excuse(&self, at: usize) -> Option<Excuse> {
+    /// undone, or `None` if its work must be present. `data` is the canonical form of the
+    /// concurrent run's rows and effects.
+    fn excuse(&self, at: usize, data: &Form) -> Option<Excuse> {
         let actor = &self.run.actors[at];
         // An unhandled error always produces a finding, so this only affects its kind. An HTTP
         // client sees the 500 and can try again, so the rows count as right without the request's
@@ -182,11 +183,54 @@ impl Comparison<'_> {
         {
             return None;
         }
-        if actor.is_request() {
+        if self.is_refused_serially_too(actor, data) || self.lacks_answer_to_compare(actor, data) {
+            Some(Excuse::GaveWay)
+        } else if actor.is_request() {
             self.excuse_of_request(at)
         } else {
             self.has_process_given_way(at).then_some(Excuse::GaveWay)
         }
+    }
+
+    /// Returns the complete serial runs whose rows and effects have the canonical form `data`.
+    fn complete_runs_with(&self, data: &Form) -> impl Iterator<Item = &Sample> {
+        let samples = self.oracle.samples.iter().zip(&self.oracle.data_forms);
+        samples
+            .filter(move |(serial, form)| serial.is_complete && *form == data)
+            .map(|(serial, _)| serial)
+    }
+
+    /// Returns whether `actor` is a refused HTTP request, and a serial run with the same rows and
+    /// effects gives every request the same status as the concurrent run does. The refusal is then
+    /// no symptom of a race, even if its body names another reason, such as `Already a member`
+    /// instead of `Unknown invitation`.
+    ///
+    /// This does not apply to a direct call. All its exceptions share one status, and its caller
+    /// tells them apart by their class, which is in the body.
+    fn is_refused_serially_too(&self, actor: &Actor, data: &Form) -> bool {
+        let statuses = |outcome: &Outcome| {
+            let actors = outcome.actors.iter();
+            count(actors.map(|each| ((each.class.clone(), each.answer.text.clone()), 1)))
+        };
+        actor.has_client()
+            && actor.answer.kind == AnswerKind::Refused
+            && self
+                .complete_runs_with(data)
+                .any(|serial| statuses(serial) == statuses(&self.run))
+    }
+
+    /// Returns whether `actor` is a direct call that a scan could not start, either in the
+    /// concurrent run or in a serial run with the same rows and effects. For example, the scan
+    /// cannot load the review for a second `review.delete()`. The application has then given no
+    /// answer in one of the two runs.
+    fn lacks_answer_to_compare(&self, actor: &Actor, data: &Form) -> bool {
+        let is_unstarted =
+            |each: &Actor| each.class == actor.class && each.answer.is_of_unstarted_call();
+        is_unstarted(actor)
+            || (actor.is_request()
+                && self
+                    .complete_runs_with(data)
+                    .any(|serial| serial.actors.iter().any(is_unstarted)))
     }
 
     fn excuse_of_request(&self, at: usize) -> Option<Excuse> {
@@ -372,13 +416,13 @@ impl Comparison<'_> {
     /// If `has_equal_data` is true, serial runs with other rows or effects are skipped, which is
     /// much faster.
     pub(crate) fn pairings(&self, has_equal_data: bool) -> impl Iterator<Item = Pairing<'_>> {
-        let excuses = (0..self.run.actors.len()).filter_map(|at| Some((at, self.excuse(at)?)));
         let data = self.forms.form(self.run.data());
+        let excuse = |at| Some((at, self.excuse(at, &data)?));
+        let excuses = Vec::from_iter((0..self.run.actors.len()).filter_map(excuse));
         let samples = self.oracle.samples.iter().zip(&self.oracle.data_forms);
         let samples = samples.filter(|(_, other)| !has_equal_data || **other == data);
         let samples = Vec::from_iter(samples.map(|(serial, _)| serial));
-        let choices =
-            subsets(excuses.collect()).filter(move |absent| self.are_excused(absent, &data));
+        let choices = subsets(excuses).filter(move |absent| self.are_excused(absent, &data));
         choices.flat_map(move |absent| {
             let absent = Vec::from_iter(absent.into_iter().map(|(at, _)| at));
             samples.clone().into_iter().flat_map(move |serial| {

@@ -732,6 +732,49 @@ fn more_successes_with_other_rows_are_done_twice() {
 }
 
 #[test]
+fn a_request_that_is_refused_in_both_orders_may_give_another_reason() {
+    const JOIN: &str = "UPDATE t SET n = 0 => POST /join 201";
+    const LATE: &str = "=> POST /join 400 member";
+    let refusal = ("t(n): 0", "=> POST /join 400 unknown");
+    Program::new("t(n): 1", [("t(n): 0", JOIN), refusal]).assert(&[
+        ("t(n): 0", &[JOIN, LATE], "holds"),
+        (
+            "t(n): 0",
+            &[JOIN, "=> POST /join 403 member"],
+            "answer response:status",
+        ),
+        (
+            "t(n): 1",
+            &[LATE, "=> POST /join 400 unknown"],
+            "differs t.n,response:status",
+        ),
+    ]);
+}
+
+#[test]
+fn the_body_of_a_refusal_that_writes_is_compared() {
+    const FIRST: &str = "UPDATE t SET n = n - 1 => POST /login 401 again";
+    const LAST: &str = "UPDATE t SET n = n - 1 => POST /login 401 locked";
+    let program = Program::new("t(n): 2", [("t(n): 1", FIRST), ("t(n): 0", LAST)]);
+    program.assert(&[("t(n): 0", &[FIRST, FIRST], "answer response:body")]);
+}
+
+#[test]
+fn a_call_that_cannot_start_in_a_serial_run_is_judged_by_its_rows_and_errors() {
+    const DELETE: &str = "UPDATE t SET n = n - 1 => call delete 203";
+    let unstarted = ("t(n): 0", "=> call delete 404");
+    Program::new("t(n): 1", [("t(n): 0", DELETE), unstarted]).assert(&[
+        ("t(n): 0", &[DELETE, "=> call delete 203"], "holds"),
+        ("t(n): -1", &[DELETE, DELETE], "twice t.n,response:status"),
+        (
+            "t(n): 0",
+            &[DELETE, "=> call delete 500"],
+            "error response:status",
+        ),
+    ]);
+}
+
+#[test]
 fn only_a_deletion_may_succeed_twice() {
     const DELETE: &str = "DELETE FROM t => DELETE /t/1 204";
     let program = Program::new(
