@@ -430,11 +430,25 @@ impl<'a> Difference<'a> {
                 Subject::Redirect => "its redirect".to_owned(),
                 _ => "its body".to_owned(),
             };
+            let is_surplus = matches!(theirs, [] | [(_, Atom::Null)]) && at < ours.len();
             let ours = show_atom(self.forms, ours.get(at));
-            let theirs = show_atom(self.forms, theirs.get(at));
-            format!("{actor} has {ours} instead of {theirs} in {part}")
+            if is_surplus && self.is_in_every_answer(line, subject) {
+                format!("each gets {ours} in {part}, where one of them should get nothing")
+            } else {
+                let theirs = show_atom(self.forms, theirs.get(at));
+                format!("{actor} has {ours} instead of {theirs} in {part}")
+            }
         };
         Some((3, text))
+    }
+
+    /// Returns whether the run being described has several answers, and all of them agree with the
+    /// answer `line` in the part `subject`, as when two requests have got the same voucher.
+    fn is_in_every_answer(&self, line: &Line, subject: &Subject) -> bool {
+        let part = |line: &Line| Some(self.forms.erased_cell(find_cell(line, subject)?));
+        let lines = self.ours.iter();
+        let mut answers = lines.filter(|other| matches!(other.source, Source::Answer(_)));
+        answers.clone().count() > 1 && answers.all(|other| part(other) == part(line))
     }
 
     fn remark(&self, Excess { ours, theirs }: &Excess<'a>) -> Option<Remark> {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use rowlock_model::http::is_call;
 
 use super::Race;
+use super::answers::is_success;
 use crate::layout::pluralize;
 
 /// The status that encodes that the scan could not make a direct call, because the other request
@@ -21,7 +22,7 @@ pub(super) const CRASHED: &str = "500";
 
 /// Returns a verb phrase that says how a direct call has ended, in the singular and in the plural.
 /// `answer` starts with the status in which the Python plugin has encoded that.
-fn ending(answer: &str) -> [&'static str; 2] {
+pub(super) fn ending(answer: &str) -> [&'static str; 2] {
     match answer.split(' ').next().unwrap_or_default() {
         "200" => ["returns a value", "return a value"],
         "201" => ["returns True", "return True"],
@@ -80,7 +81,7 @@ pub(super) fn answers(race: &Race, answers: &[String], serial: &[String]) -> Str
     };
     let is_same = serial == answers || serial.iter().rev().eq(answers);
     let serial = endings(race, serial).filter(|_| !is_same);
-    let have_succeeded = answers.iter().all(|answer| answer.starts_with(['2', '3']));
+    let have_succeeded = answers.iter().all(|answer| is_success(answer));
     match (endings(race, answers), serial) {
         (Some(concurrent), Some(serial)) => {
             format!("If {condition}, {concurrent}. One after another, {serial}.")
@@ -101,12 +102,12 @@ pub fn count_routes(names: &BTreeSet<&String>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::Basis;
     use super::*;
 
-    fn describe(routes: &[&str], concurrent: [&str; 2], serial: [&str; 2]) -> String {
-        let race = Race {
+    pub(crate) fn race(routes: &[&str]) -> Race {
+        Race {
             routes: routes.iter().map(ToString::to_string).collect(),
             identity: 0,
             basis: Basis {
@@ -115,9 +116,12 @@ mod tests {
             },
             test: String::new(),
             command: String::new(),
-        };
+        }
+    }
+
+    fn describe(routes: &[&str], concurrent: [&str; 2], serial: [&str; 2]) -> String {
         let [concurrent, serial] = [concurrent, serial].map(|both| both.map(str::to_owned));
-        answers(&race, &concurrent, &serial)
+        answers(&race(routes), &concurrent, &serial)
     }
 
     #[test]

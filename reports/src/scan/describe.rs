@@ -5,7 +5,7 @@ use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::cut;
-use super::{Finding, LABELS, Level, calls};
+use super::{Finding, LABELS, Level, answers, calls};
 use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::paragraph;
@@ -42,19 +42,26 @@ pub(super) fn message(finding: &Finding<'_>) -> String {
 fn race_message(finding: &Finding<'_>) -> String {
     let occurrence = finding.occurrence;
     let race = &finding.race.race;
-    if race.basis.has_call() {
-        let endings = calls::endings(race, &occurrence.answers);
-        let endings = endings.filter(|_| is_result_of_call(finding));
-        let difference =
-            endings.map(|endings| endings + ", unlike when they run one after another");
-        return difference.unwrap_or_else(|| occurrence.message.clone());
+    let subjects = &occurrence.finding.subjects;
+    let is_answer = occurrence.finding.kind == FindingKind::Answer;
+    let is_content = |subject: &Subject| matches!(subject, Subject::Body(_) | Subject::Redirect);
+    let headline = if is_result_of_call(finding) || is_answer && subjects.contains(&Subject::Status)
+    {
+        answers::of_statuses(race, &occurrence.answers, finding.serial_answers())
+    } else if is_answer && subjects.iter().all(is_content) {
+        answers::of_contents(race, &occurrence.answers, &occurrence.message)
+    } else {
+        None
+    };
+    if let Some(headline) = headline {
+        return headline;
     }
     let failure = occurrence
         .answers
         .iter()
         .find(|answer| answer.starts_with('5'));
     match (occurrence.finding.kind, failure) {
-        (FindingKind::Error | FindingKind::Failed, Some(status)) => {
+        (FindingKind::Error | FindingKind::Failed, Some(status)) if !race.basis.has_call() => {
             format!("{status}: {}", occurrence.message)
         }
         _ => occurrence.message.clone(),
@@ -283,7 +290,7 @@ pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
 /// added rows or replaced values.
 fn basis(finding: &Finding<'_>) -> Vec<String> {
     let answers = &finding.occurrence.answers;
-    let is_success = |answer: &String| answer.starts_with(['2', '3']);
+    let is_success = |answer: &String| answers::is_success(answer);
     let have_succeeded = answers.len() == 2 && answers.iter().all(is_success);
     finding.race.race.basis.explanations(have_succeeded)
 }

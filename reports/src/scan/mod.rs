@@ -6,6 +6,7 @@
 //! one race is an [`Occurrence`], and the occurrences that point at the same source line are
 //! reported together as a [`Finding`].
 
+mod answers;
 mod basis;
 mod calls;
 mod causes;

@@ -775,6 +775,17 @@ fn a_call_that_cannot_start_in_a_serial_run_is_judged_by_its_rows_and_errors() {
 }
 
 #[test]
+fn a_value_that_only_one_request_should_get_is_described_as_such() {
+    const CLAIM: &str = r#"UPDATE t SET n = 0 => POST /claim 200 {"prize":"car"}"#;
+    let late = ("t(n): 0", r#"=> POST /claim 200 {"prize":null}"#);
+    let program = Program::new("t(n): 1", [("t(n): 0", CLAIM), late]);
+    assert_eq!(
+        detail(&program.oracle(), &program.run("t(n): 0", &[CLAIM, CLAIM])),
+        race("each gets `car` in `prize`, where one of them should get nothing")
+    );
+}
+
+#[test]
 fn only_a_deletion_may_succeed_twice() {
     const DELETE: &str = "DELETE FROM t => DELETE /t/1 204";
     let program = Program::new(
