@@ -201,7 +201,7 @@ def count(report: list[Counts], seconds: float, recording_seconds: float = 0) ->
         "cut_short": summary["cut_short"],
         "violated": errors.count("violated"),
         "review": errors.count("review"),
-        "in_libraries": sum(each["races"] for each in findings if each["level"] == "note"),
+        "in_libraries": sum(each["races"] for each in findings if each["rule"] == "library"),
         "runs": summary["all_runs"],
         "server_starts": summary["server_starts"],
         "cpu": round(seconds, 1),

@@ -11,7 +11,7 @@ use rowlock_pipeline::run::Failure;
 pub(crate) struct Selection {
     /// The numbers of findings in the index.
     pub(crate) numbers: Vec<usize>,
-    /// Whether the note on the races in libraries is selected.
+    /// Whether the notes, such as that on the races in libraries, are selected.
     pub(crate) has_note: bool,
     files: Vec<PathBuf>,
 }

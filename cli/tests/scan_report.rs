@@ -14,8 +14,8 @@ use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::last_scan;
 use rowlock_pipeline::report::policy::{Entry, FailOn, Policy};
 use rowlock_pipeline::report::scan::{
-    Basis, ChangeReport, Cost, Coverage, FindingKind, Findings, Level, Occurrence, Opponent, Race,
-    RaceReport, Reason, Replacement, ScanReport, formats, text,
+    AbsentLock, Basis, ChangeReport, Cost, Coverage, FindingKind, Findings, Level, Occurrence,
+    Opponent, Race, RaceReport, Reason, Replacement, ScanReport, formats, text,
 };
 use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
@@ -96,7 +96,7 @@ fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occ
         blame,
         checker: None,
         check_sql: None,
-        assumes_caller: false,
+        absent_lock: None,
         is_checked_table_wrong: table == "account",
         message: format!("{table} differs"),
         detail: format!("{table} differs"),
@@ -361,7 +361,7 @@ fn the_acts_after_one_read_are_one_finding_whose_lines_are_accepted_separately()
 #[test]
 fn a_race_that_assumes_a_caller_says_so_unless_another_race_shows_its_line() {
     let mut assumed = race_after_read("call pay", FindingKind::Lost, None, 20);
-    assumed.occurrences[0].assumes_caller = true;
+    assumed.occurrences[0].absent_lock = Some(AbsentLock::OfUnknownCaller);
     let request = race_after_read("POST /pay", FindingKind::Answer, None, 20);
     for (races, is_assumed) in [
         (vec![assumed.clone()], true),
@@ -373,6 +373,28 @@ fn a_race_that_assumes_a_caller_says_so_unless_another_race_shows_its_line() {
         assert!(text.starts_with("error[check-then-update]") && !findings.status().is_success());
         assert_eq!(text.contains("unless its caller holds a lock"), is_assumed);
     }
+}
+
+#[test]
+fn a_race_under_the_lock_of_its_callers_is_a_note_that_hides_no_error() {
+    let mut locked = race_after_read("call award", FindingKind::Lost, Some(10), 20);
+    locked.occurrences[0].absent_lock = Some(AbsentLock::OfCallers("the row lock".to_owned()));
+    let mut scan = scan_of(vec![locked]);
+    let findings = Findings::new(&scan, &Policy::default());
+    assert_eq!(findings.status(), Status::Pass);
+    let text = render(&findings, false);
+    let note = "note: bank.py:20  check-then-update  account differs, unless the row lock prevents";
+    assert!(text.contains(note), "{text}");
+    scan.races.push(race_after_read(
+        "call award",
+        FindingKind::Differs,
+        Some(10),
+        20,
+    ));
+    assert_eq!(
+        Findings::new(&scan, &Policy::default()).status(),
+        Status::Review
+    );
 }
 
 #[test]

@@ -15,7 +15,7 @@ import pytest
 from test_scan_projects import scan  # noqa: F401
 from test_scan_sqlalchemy import postgres  # noqa: F401
 
-from rowlock._scan import answers, calls, locks, mocks, recorder, sources, tracing
+from rowlock._scan import answers, calls, locks, mocks, recorder, redis, sources, tracing
 
 APPLICATION = """
 import asyncio, contextlib
@@ -169,9 +169,45 @@ def test_a_function_is_excused_only_if_every_caller_holds_a_lock(
 
 
 def test_the_direct_call_of_a_locked_function_is_no_caller_without_a_lock():
-    visits = {("outer", "", True), ("inner", "", True), ("inner", "outer", False)}
-    assert locks.always_locked(visits) == {"outer", "inner"}
-    assert locks.always_locked(visits | {("outer", "", False)}) == set()
+    visits = {("outer", "", "a lock"), ("inner", "", "a lock"), ("inner", "outer", "")}
+    assert locks.always_locked(visits) == {"outer": "a lock", "inner": "a lock"}
+    assert locks.always_locked(visits | {("outer", "", "")}) == {}
+
+
+def test_a_lock_is_named_by_the_line_that_takes_it(shop, record):
+    [call] = record(lambda: shop.write_after("SELECT n FROM t FOR UPDATE", True)).requests
+    [lock] = locks.always_locked(call.locks.visits).values()
+    assert lock == "the lock that `write_after` takes at shop.py:23"
+
+
+@pytest.mark.parametrize("module", ["redis.client", "fakeredis"])
+@pytest.mark.parametrize(
+    "steps, is_lock",
+    [
+        ("SET a 1 NX EX 60; write", True),
+        ("SET a 1; write; DEL b a", True),
+        ("EVALSHA f 1 a; write; EVALSHA g 1 a", True),
+        ("SET a NX; write; DEL b", False),
+        ("GET a; write; SET a 1; DEL a", False),
+        ("DEL a; write; DEL a", False),
+        ("RPUSH a 1; write; RPUSH a 2", False),
+    ],
+)
+def test_which_keys_of_redis_count_as_a_lock(shop, record, module, steps, is_lock):
+    client = type("Redis", (), {"__module__": module, "execute_command": lambda *_: None})()
+    redis.observe(type(client))
+
+    def test():
+        with recorder.Request("POST", "/"):
+            for step in steps.split("; "):
+                if step == "write":
+                    shop.write()
+                else:
+                    client.execute_command(*step.split())
+
+    [request] = record(test).requests
+    lock = {"key": "a", "is_fake": module == "fakeredis"}
+    assert request.message()["redis_lock"] == (lock if is_lock else None)
 
 
 @pytest.mark.parametrize("method", ["delete", "incr"])
@@ -188,7 +224,7 @@ def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, monkeypatc
             shop.write()
 
     [request] = record(test).requests
-    assert locks.always_locked(request.locks.visits) == {sources.place(shop._private.__code__)}
+    assert set(locks.always_locked(request.locks.visits)) == {sources.place(shop._private.__code__)}
 
 
 def test_a_call_under_a_lock_of_its_test_is_skipped(shop, record):
@@ -290,8 +326,9 @@ PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--ro
 def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
     assert "9 passed" in result.stdout
-    # `add_invoice` relies on the lock of its caller, whose test comes later.
     assert routes == {
+        # This is only a note, because of the lock of its caller, whose test comes later.
+        "call billing.urls.add_invoice",
         "call billing.management.commands.bill.Command.handle",
         "call billing.urls.send",
         # Both calls return True, although only one has claimed the invoice.
@@ -300,7 +337,8 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
         "call billing.models.Account.save",
         "call billing.models.Account.deposit",
     }
-    assert summary["skipped"] == 1
+    assert summary["skipped"] == 0
+    assert re.search("^note: .* the lock that `bill_under_lock` takes", result.stdout, re.M)
     assert "billing_account.balance is 5 instead of 10" in result.stdout
 
 
@@ -323,10 +361,12 @@ def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))
     assert "11 passed" in result.stdout
     racy = "restock take take_async take_and_flush take_without_flush Item.add Item.add_stale halve"
+    # `remove` gets only a note, because its caller holds a lock.
+    racy += " Item.remove"
     assert routes - {"call stock.Item.add_locked"} == {f"call stock.{n}" for n in racy.split()}
     # The lock of `add_locked` gets no blame for its race with `add_stale`.
-    # `remove` and `double` are skipped.
-    assert (summary["skipped"], summary["errors"]) == (2, 8)
+    # `double` is skipped.
+    assert (summary["skipped"], summary["errors"]) == (1, 8)
 
 
 @pytest.mark.long

@@ -43,7 +43,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let selection = Selection::new(&args.selection);
     if selection.has_note {
-        let message = "the argument `note` selects the races in libraries, which never fail a \
+        let message = "the argument `note` selects the notes, which never fail a \
             scan and need not be accepted";
         return Err(Failure::Usage(message.to_owned()));
     }

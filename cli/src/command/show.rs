@@ -22,7 +22,7 @@ use crate::selection::Selection;
 #[command(after_help = "\
 Examples:
   rowlock show 2                      finding 2 of the last scan
-  rowlock show note                   its races that lie entirely in libraries
+  rowlock show note                   its notes, such as the races in libraries
   rowlock show report-from-ci.json 2  finding 2 of a report that --format json wrote
   rowlock show job.toml
   rowlock show out/job.schedule")]
@@ -45,9 +45,10 @@ fn show_findings(selection: &Selection, output: &Output) -> Result<Exit, Failure
     let numbers = selection.numbers.iter();
     let mut findings = Vec::from_iter(numbers.map(|&n| selection.numbered(&report, n)));
     if selection.has_note {
-        let note = report.of_level(Level::Note).next();
-        findings
-            .push(note.ok_or_else(|| "the scan had no note about races in libraries".to_owned()));
+        findings.extend(report.of_level(Level::Note).map(Ok));
+        if report.of_level(Level::Note).next().is_none() {
+            findings.push(Err("the scan had no note".to_owned()));
+        }
     }
     let texts: Result<Vec<_>, String> = findings
         .into_iter()

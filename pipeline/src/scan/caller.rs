@@ -5,7 +5,7 @@
 //! runs may hold one, and no recording can show that.
 
 use rowlock_model::blame::{Blame, BlamedStatement};
-use rowlock_reports::scan::MISSING_ROW;
+use rowlock_reports::scan::{AbsentLock, MISSING_ROW};
 
 /// The signs that a directly called function relies on its caller for locking. The default value
 /// has none, and is used for HTTP requests.
@@ -21,6 +21,8 @@ pub(super) struct Caller {
     /// Whether the scan opens a transaction around the call because the function takes a lock
     /// outside of one, although nothing shows that its real callers have a transaction.
     supplies_transaction: bool,
+    /// If all callers of the function in the tests hold a lock, the words that name one such lock.
+    lock: Option<String>,
 }
 
 impl Caller {
@@ -36,6 +38,21 @@ impl Caller {
         })
     }
 
+    /// Returns the lock with which the real caller may prevent a violation. The arguments are as
+    /// for [`is_assumed_by`](Self::is_assumed_by).
+    pub(super) fn absent_lock(
+        &self,
+        blame: &[Blame],
+        serial_answers: &[String],
+    ) -> Option<AbsentLock> {
+        match &self.lock {
+            Some(name) => Some(AbsentLock::OfCallers(name.clone())),
+            None => self
+                .is_assumed_by(blame, serial_answers)
+                .then_some(AbsentLock::OfUnknownCaller),
+        }
+    }
+
     /// Returns whether the application code that normally calls this function might prevent a race
     /// by holding a lock. `blame` has the race's stale reads, each paired with the statement that
     /// relied on it.
@@ -47,7 +64,7 @@ impl Caller {
     /// * Every pair in `blame` includes such a query, or `blame` is empty.
     /// * Such a query found no row when the two calls ran one after another, so that one call could
     ///   not start ([`MISSING_ROW`] is among `serial_answers`).
-    pub(super) fn is_assumed_by(&self, blame: &[Blame], serial_answers: &[String]) -> bool {
+    fn is_assumed_by(&self, blame: &[Blame], serial_answers: &[String]) -> bool {
         let Some((function, line)) = &self.loads_at else {
             return self.is_internal;
         };

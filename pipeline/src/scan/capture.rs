@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
-use rowlock_reports::scan::Reason;
+use rowlock_reports::scan::{AbsentLock, Reason};
 
 use super::caller::Caller;
 use super::notes::NoteId;
 use super::queue::Wait;
 use super::shape::{Usage, Vocabulary};
 use super::state::State;
+use crate::Violation;
 
 /// The requests that one test has sent, one after another.
 #[derive(Clone, Debug)]
@@ -83,6 +84,8 @@ pub(crate) struct Captured {
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
     pub(super) caller: Caller,
+    /// The key of Redis that the request seems to use as a lock.
+    pub(super) redis_lock: Option<String>,
     pub(super) role: Role,
 }
 
@@ -142,6 +145,15 @@ impl Captured {
     pub(super) fn obstacle(&self) -> Option<&Reason> {
         let reason = self.replay.as_ref().err();
         reason.filter(|reason| **reason != Reason::NotSentAgain)
+    }
+
+    /// Returns a lock that this request has lacked in a race, and that may prevent `violation`.
+    pub(super) fn absent_lock(&self, violation: &Violation) -> Option<AbsentLock> {
+        let in_redis = self.redis_lock.clone().map(AbsentLock::InRedis);
+        in_redis.max(
+            self.caller
+                .absent_lock(&violation.blame, &violation.serial_answers),
+        )
     }
 
     /// Puts a placeholder in place of each segment of the route that contains a secret.

@@ -379,6 +379,7 @@ pub(super) mod tests {
                 outside_transaction: Vec::new(),
                 was_denied: false,
                 caller: Default::default(),
+                redis_lock: None,
                 choices: BTreeSet::new(),
                 input: String::new(),
                 headers: 0,

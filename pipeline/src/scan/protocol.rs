@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use rowlock_model::redact::{self, Secrets};
-use rowlock_program::{Supervisor, is_confined, is_supervision_available};
+use rowlock_program::{Supervisor, is_confined, is_supervision_available, shell_word};
 use rowlock_reports::scan::Reason;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -174,6 +174,15 @@ struct Request {
     functions: BTreeSet<String>,
     #[serde(default)]
     caller: Caller,
+    redis_lock: Option<RedisLock>,
+}
+
+/// A key of Redis that a request seems to use as a lock.
+#[derive(Deserialize)]
+struct RedisLock {
+    key: String,
+    /// Whether the key is in a fake in the memory of the test process, and not on a server.
+    is_fake: bool,
 }
 
 /// The parts of a request and of its surroundings in which secrets are looked for.
@@ -355,8 +364,28 @@ impl Source for Client {
 }
 
 impl Request {
+    /// Returns why the request cannot be raced, if it cannot.
+    fn obstacle(&self) -> Option<Reason> {
+        if let Some(cause) = self.skip.clone() {
+            let advice = self.advice.clone();
+            return Some(Reason::Obstacle { cause, advice });
+        }
+        // A request that waits for such a lock never lets the other one continue, and a run that is
+        // stopped leaves its key behind for the next run.
+        let is_on_server = self.redis_lock.as_ref().is_some_and(|lock| !lock.is_fake);
+        is_on_server.then(|| Reason::Obstacle {
+            cause: "the application takes a lock on a Redis server, which a scan cannot control"
+                .to_owned(),
+            advice: Some(format!(
+                "use fakeredis in the tests, or pass --rowlock-exclude {}",
+                shell_word(&format!("{} {}", self.method, self.route))
+            )),
+        })
+    }
+
     fn capture(self, states: &[Arc<State>]) -> Captured {
         redact::remember(|secrets| self.contents.add_to(secrets));
+        let obstacle = self.obstacle();
         let fork = self.socket.map(|socket| Arc::new(PausedFork { socket }));
         let state = self.state.and_then(|at| states.get(at)).cloned();
         let mut input = vec![self.path.clone(), self.contents.query];
@@ -372,18 +401,39 @@ impl Request {
             outside_transaction: Vec::new(),
             was_denied: false,
             caller: self.caller,
+            redis_lock: self.redis_lock.map(|lock| lock.key),
             choices: self.contents.choices,
             environment: self.environment,
             functions: self.functions,
             role: Role::default(),
-            replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
+            replay: match (obstacle, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
                 (None, None) => Err(Reason::NotSentAgain),
-                (Some(cause), _) => Err(Reason::Obstacle {
-                    cause,
-                    advice: self.advice,
-                }),
+                (Some(reason), _) => Err(reason),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_in_redis_is_an_obstacle_only_on_a_server() {
+        let advice = |is_fake: bool| {
+            let message = serde_json::json!({
+                "method": "POST", "path": "/pay/1", "route": "/pay/{id}", "status": 200,
+                "statements": [], "functions": [], "redis_lock": {"key": "a", "is_fake": is_fake},
+            });
+            let request = Request::deserialize(message).unwrap().capture(&[]);
+            request.obstacle().map(|reason| reason.advice(""))
+        };
+        assert_eq!(advice(true), None);
+        assert!(
+            advice(false)
+                .unwrap()
+                .ends_with("--rowlock-exclude 'POST /pay/{id}'")
+        );
     }
 }

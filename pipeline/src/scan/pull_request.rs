@@ -254,11 +254,11 @@ impl<'a> PullRequest<'a, '_> {
             report
                 .occurrences
                 .iter()
-                .map(|found| found.key(&report.race))
+                .map(|found| (found.level(), found.key(&report.race)))
         }));
         self.summary
             .undecided
-            .retain(|(race, found, _)| !new.contains(&found.key(race)));
+            .retain(|(race, found, _)| !new.contains(&(found.level(), found.key(race))));
         Ok(())
     }
 

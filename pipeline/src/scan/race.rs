@@ -14,7 +14,9 @@ use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::{Layouts, ProbedTurn, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
-use rowlock_reports::scan::{Cost, Coverage, Occurrence, RaceReport, Reason};
+use rowlock_reports::scan::{
+    AbsentLock, Cost, Coverage, FindingKind, Occurrence, RaceReport, Reason,
+};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 
@@ -529,13 +531,18 @@ impl RaceAttempt<'_> {
         // in those must be masked too.
         remember_secrets(selected, found);
         for violation in reported(self.spec, found) {
-            let mut occurrence = Occurrence::new(violation, self.spec.state.database);
-            let mut requests = self.spec.requests.iter();
-            occurrence.assumes_caller = requests.any(|request| {
-                request
-                    .caller
-                    .is_assumed_by(&violation.blame, &violation.serial_answers)
-            });
+            let requests = self.spec.requests.iter();
+            let absent_lock = requests
+                .filter_map(|request| request.absent_lock(violation))
+                .max();
+            let violation = &mut violation.clone();
+            if let Some(finding) = &mut violation.finding {
+                finding.kind = kind_without(absent_lock.as_ref(), finding.kind);
+            }
+            let mut occurrence = Occurrence {
+                absent_lock,
+                ..Occurrence::new(violation, self.spec.state.database)
+            };
             if !occurrence.is_accepted(&self.spec.race, policy) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();
@@ -607,11 +614,23 @@ impl RaceAttempt<'_> {
 }
 
 /// Returns whether a finding is of a kind for which the scan tries fixes. It tries none for a result
-/// that is only for review. Nor does it if the race depends on the function's caller, because the
-/// lock then belongs in that caller, and a trial could only add it to the query with which the scan
-/// itself loads the arguments.
+/// that is only for review. Nor does it if the race has lacked a lock that production may have. For
+/// example, a lock may belong in the caller of a function, but a trial could only add it to the
+/// query with which the scan itself loads the arguments.
 fn can_try_fixes(violation: &Violation, occurrence: &Occurrence) -> bool {
-    !violation.is_for_review() && !occurrence.assumes_caller
+    !violation.is_for_review() && occurrence.absent_lock.is_none()
+}
+
+/// Returns the kind under which a finding is reported if its race has lacked `lock`. Wrong rows are
+/// no evidence of a bug if the scan has disabled the application's lock, so they are for review.
+fn kind_without(lock: Option<&AbsentLock>, kind: FindingKind) -> FindingKind {
+    match (lock, kind) {
+        (
+            Some(AbsentLock::InRedis(_)),
+            FindingKind::Twice | FindingKind::Lost | FindingKind::Failed,
+        ) => FindingKind::Differs,
+        _ => kind,
+    }
 }
 
 /// Returns the violations of a search that the scan reports. It drops those in which only a page
@@ -669,8 +688,6 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::finding::FindingKind;
-
     use super::super::queue::tests::{occurrence, report};
     use super::*;
 
@@ -703,5 +720,12 @@ mod tests {
             coverage(&report, Err(failed.clone()), None),
             Coverage::CutShort(failed)
         );
+    }
+
+    #[test]
+    fn a_lost_update_is_only_for_review_without_its_lock_in_redis() {
+        let is_violation = |lock| kind_without(Some(&lock), FindingKind::Lost).is_violation();
+        assert!(!is_violation(AbsentLock::InRedis(String::new())));
+        assert!(is_violation(AbsentLock::OfUnknownCaller));
     }
 }

@@ -57,9 +57,9 @@ struct Entry<'a> {
 impl Entry<'_> {
     fn render(&self) -> Markup {
         let Entry { case, finding, .. } = self;
-        // A finding of the level `Note` summarizes many races, so the source lines and the advice
-        // of just one of them would be misleading.
-        let has_details = finding.level != Level::Note;
+        // The note on libraries has no rule. It summarizes many races, so the source lines and the
+        // advice of just one of them would be misleading.
+        let has_details = finding.rule.is_some();
         let blames = case
             .runs
             .iter()

@@ -60,7 +60,8 @@ fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
 /// One common query is not enough, since a chain of such findings could connect unrelated races.
 /// The merged finding is shown at the line with the most stale queries. On a tie,
 /// `check-then-insert` is preferred, because that rule is reported at the common query itself. A
-/// definite violation is never merged into a finding that only needs review.
+/// definite violation is never merged into a finding that only needs review, nor an error into a
+/// note.
 pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
     let is_violation = |finding: &Finding<'_>| finding.occurrence.finding.kind.is_violation();
     findings.sort_by_cached_key(|finding| {
@@ -76,6 +77,7 @@ pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
         let is_known = finding.line().is_some() && !own.contains(&None);
         let wider = joined
             .iter_mut()
+            .filter(|(_, other)| other.level() == finding.level())
             .find(|(all, other)| is_known && other.line().is_some() && own.is_subset(all));
         match wider {
             Some((_, shown)) => shown.others.extend(finding.occurrences()),

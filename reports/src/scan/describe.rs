@@ -5,7 +5,7 @@ use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::cut;
-use super::{Finding, LABELS, Level, answers, calls};
+use super::{AbsentLock, Finding, LABELS, Level, answers, calls};
 use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::paragraph;
@@ -33,13 +33,19 @@ pub(super) fn title(finding: &Finding<'_>) -> String {
 /// result differs from that of the requests run one after another. For the note that collects the
 /// races in libraries, it counts those races.
 pub(super) fn message(finding: &Finding<'_>) -> String {
-    match finding.level() {
-        Level::Error => race_message(finding),
-        Level::Note => note_message(finding),
+    if finding.is_in_libraries() {
+        note_message(finding)
+    } else {
+        race_message(finding)
     }
 }
 
 fn race_message(finding: &Finding<'_>) -> String {
+    let condition = finding.absent_lock().and_then(AbsentLock::condition);
+    wrong_result(finding) + &condition.unwrap_or_default()
+}
+
+fn wrong_result(finding: &Finding<'_>) -> String {
     let occurrence = finding.occurrence;
     let race = &finding.race.race;
     let subjects = &occurrence.finding.subjects;
@@ -118,7 +124,7 @@ pub(super) fn short_form(
     option_prefix: &str,
     options: &RenderOptions,
 ) -> String {
-    if finding.level() == Level::Note {
+    if finding.is_in_libraries() {
         let races = library_races(finding).map(|line| format!("  {line}\n"));
         return note_heading(finding, options) + &String::from_iter(races);
     }
@@ -168,7 +174,7 @@ fn review(finding: &Finding<'_>, option_prefix: &str) -> Option<String> {
 pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     let lines = finding.distinct_lines();
     let count = finding.distinct_races().len();
-    let here = (finding.level() == Level::Error && count > 1).then(|| {
+    let here = (!finding.is_in_libraries() && count > 1).then(|| {
         format!("This is one of {count} races here, and the others may need their own fixes.")
     });
     let elsewhere = lines[1..].iter().map(|part| {
@@ -197,16 +203,19 @@ pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String
 pub(super) fn installation_advice(finding: &Finding<'_>) -> Option<&'static str> {
     // An accepted race has no call stacks, so it is unknown whether it passes through the project.
     let has_stacks = finding.violation().is_some();
-    (finding.level() == Level::Note && has_stacks && !finding.has_project_frame()).then_some(
+    (finding.is_in_libraries() && has_stacks && !finding.has_project_frame()).then_some(
         "These races pass only through installed packages. If one of those is your own project, \
          scan it from its source (with pip, install it with --editable), so that its races are \
          reported as errors.",
     )
 }
 
-/// Renders the title of the note that collects the races in libraries, followed by its
-/// [`installation_advice`] if it has one. Each line ends with a newline.
+/// Renders the title of a note, followed by its [`installation_advice`] if it has one. Each line
+/// ends with a newline.
 pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> String {
+    if !note.is_in_libraries() {
+        return format!("note: {}\n", columns(note).join("  "));
+    }
     let mut out = title(note) + "\n";
     if let Some(advice) = installation_advice(note) {
         out += &paragraph(&format!("  {advice}"), Style::new(), options);
@@ -265,25 +274,25 @@ pub(super) fn long_form(finding: &Finding<'_>, options: &RenderOptions) -> Strin
 }
 
 /// Returns those of the following remarks that apply to a finding: that its source lines are
-/// unknown because its search was cut short, that a caller's lock may prevent it, and that it does
+/// unknown because its search was cut short, that an absent lock may prevent it, and that it does
 /// not fail the scan.
 pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
     let is_unfinished = finding.occurrence.blame.is_empty() && cut(finding.race).is_some();
     let is_tolerated = finding.level() == Level::Error && finding.status.is_success();
-    let assumes_caller = finding.occurrences().all(|(_, found)| found.assumes_caller);
+    let lock = finding.absent_lock().filter(|_| !finding.is_in_libraries());
+    let lock = lock.map(AbsentLock::explanation);
     let sentences = [
         is_unfinished.then_some(
             "The source lines of this race are unknown. Its search was cut short, so repeating it \
              with more time may find them.",
         ),
-        (finding.level() == Level::Error && assumes_caller).then_some(
-            "The function has this race unless its caller holds a lock. The scan called it \
-             directly, without a lock. If a query is shown at the function's `def` line, the scan \
-             itself sent that query to fetch the database objects that it passed as arguments.",
-        ),
+        lock.as_deref(),
         is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
     ];
-    sentences.into_iter().flatten().map(str::to_owned)
+    sentences
+        .map(|text| text.map(str::to_owned))
+        .into_iter()
+        .flatten()
 }
 
 /// Explains how the race of a finding differs from what the tests do, for example that the scan has

@@ -8,7 +8,8 @@ use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
 use super::{
-    Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport, causes,
+    AbsentLock, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason,
+    ScanReport, causes,
 };
 use crate::finding;
 use crate::fixes::Fixes;
@@ -61,7 +62,7 @@ pub struct Finding<'a> {
     /// finding does not fail the scan.
     pub status: Status,
     /// The number of the finding in the list at the end of the report, starting at 1. Accepted
-    /// findings and the note on races in libraries have none.
+    /// findings and notes have none.
     pub number: Option<usize>,
 }
 
@@ -92,10 +93,11 @@ impl<'a> Finding<'a> {
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
+                occurrence.lacks_known_lock(),
                 !(adds_rows && occurrence.finding.kind.is_violation()),
                 occurrence.finding.kind,
                 occurrence.blame.is_empty(),
-                occurrence.assumes_caller,
+                occurrence.absent_lock.is_some(),
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 !race.race.basis.is_plain(),
@@ -132,15 +134,28 @@ impl<'a> Finding<'a> {
             .map_or(&[], |violation| &violation.serial_answers)
     }
 
-    /// Returns whether the finding is an error, or the note that collects the races in libraries.
+    /// Returns whether the finding is an error, or a note that does not fail the scan.
     pub fn level(&self) -> Level {
         self.occurrence.level()
+    }
+
+    /// Returns whether this is the note that collects the races in libraries.
+    pub(super) fn is_in_libraries(&self) -> bool {
+        self.occurrence.is_in_library()
+    }
+
+    /// Returns the lock that may prevent this finding, unless one of its races has lacked no lock.
+    pub(super) fn absent_lock(&self) -> Option<&'a AbsentLock> {
+        let locks = self
+            .occurrences()
+            .map(|(_, found)| found.absent_lock.as_ref());
+        locks.min().flatten()
     }
 
     /// Returns the rule of the finding, such as `check-then-insert`. The note on races in libraries
     /// has none, because it collects races of all rules.
     pub fn rule(&self) -> Option<Rule> {
-        (self.level() != Level::Note).then_some(self.occurrence.site.rule)
+        (!self.is_in_libraries()).then_some(self.occurrence.site.rule)
     }
 
     /// Returns the line of the project at which it is reported.
@@ -351,7 +366,8 @@ fn explanation<'a>(
         .filter(|other| other.finding.covers(own));
     narrower
         .chain(wider)
-        .find(|other| other.level() == Level::Error && !other.blame.is_empty())
+        .filter(|other| other.level() == unexplained.level())
+        .find(|other| !other.is_in_library() && !other.blame.is_empty())
 }
 
 /// A scan as it is reported. In each list, findings of equal rank are ordered by their line or
@@ -361,7 +377,7 @@ pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
     /// The findings that are not accepted: the errors in the order of their numbers, and then the
-    /// note that collects the races in libraries.
+    /// notes.
     pub new: Vec<Finding<'a>>,
     /// The findings that a comment or the baseline accepts.
     pub accepted: Vec<Finding<'a>>,
@@ -381,12 +397,13 @@ impl<'a> Findings<'a> {
     /// merges the findings that follow from one stale read. Comments and the baseline are applied
     /// before that merge, so accepting one line does not hide another.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
-        let mut groups: BTreeMap<FindingKey, Vec<_>> = BTreeMap::new();
+        let mut groups: BTreeMap<(Level, FindingKey), Vec<_>> = BTreeMap::new();
         let mut found = Vec::new();
         for race in &scan.races {
             for occurrence in &race.occurrences {
                 let explained = explanation(scan, race, occurrence).unwrap_or(occurrence);
-                let group = groups.entry(explained.key(&race.race)).or_default();
+                let key = (explained.level(), explained.key(&race.race));
+                let group = groups.entry(key).or_default();
                 group.push((race, occurrence));
                 found.push(occurrence.race_entry(&race.race));
                 found.extend(Entry::of_line(

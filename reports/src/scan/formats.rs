@@ -357,9 +357,10 @@ fn case(finding: &Finding<'_>) -> html::Case {
         command: Some(race.command.clone()),
         ..html::Run::from_violation(violation)
     });
-    let mut notes = match finding.level() {
-        Level::Error => describe::others(finding, true),
-        Level::Note => describe::library_races(finding).collect(),
+    let mut notes = if finding.is_in_libraries() {
+        describe::library_races(finding).collect()
+    } else {
+        describe::others(finding, true)
     };
     notes.extend(describe::caveats(finding));
     notes.extend(describe::further_races(finding));

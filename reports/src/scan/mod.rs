@@ -14,6 +14,7 @@ mod change;
 mod describe;
 mod findings;
 pub mod formats;
+mod lock;
 mod reason;
 pub mod saved;
 pub mod text;
@@ -39,6 +40,7 @@ pub use basis::{Basis, Opponent, Replacement};
 pub use calls::{MISSING_ROW, count_routes};
 pub use change::ChangeReport;
 pub use findings::{Finding, Findings};
+pub use lock::AbsentLock;
 pub use reason::Reason;
 
 /// The labels of the two processes of a race, in the order of its routes. Each process has one
@@ -251,9 +253,8 @@ pub struct Occurrence {
     /// The SQL of the read that went stale, taken from the first pair in `blame`. It is `None` if
     /// no such statement is known.
     pub check_sql: Option<String>,
-    /// Whether the race is between direct calls of a function, and may be impossible in production
-    /// because the function's real caller holds a lock. The scan calls the function without one.
-    pub assumes_caller: bool,
+    /// A lock that the race has lacked, and that may prevent this violation in production.
+    pub absent_lock: Option<AbsentLock>,
     /// Whether a table that ends up wrong is one that the stale query has read, provided that this
     /// query is not in a library. If the stale query is unknown, any query of the race counts. Such
     /// violations are the most likely to do harm, so they are listed first.
@@ -332,7 +333,7 @@ impl Occurrence {
                     .position(|[request, call]| own == request || own == call)
             }),
             check_sql: check.and_then(|event| Some(event.statement.as_ref()?.sql.to_string())),
-            assumes_caller: false,
+            absent_lock: None,
             is_checked_table_wrong: wrong_tables
                 .iter()
                 .any(|table| is_checked(violation, table, dialect)),
@@ -345,12 +346,22 @@ impl Occurrence {
     }
 
     /// Returns whether this violation is reported as an error, or only as a note because it lies
-    /// entirely in libraries.
+    /// entirely in libraries, or in a function whose callers all hold a lock.
     pub fn level(&self) -> Level {
-        match self.site.owner {
-            Owner::Library(_) => Level::Note,
-            Owner::Project(_) | Owner::Unknown => Level::Error,
+        if self.is_in_library() || matches!(self.absent_lock, Some(AbsentLock::OfCallers(_))) {
+            Level::Note
+        } else {
+            Level::Error
         }
+    }
+
+    fn is_in_library(&self) -> bool {
+        matches!(self.site.owner, Owner::Library(_))
+    }
+
+    /// Returns whether the tests show that the application takes a lock which the race has lacked.
+    pub fn lacks_known_lock(&self) -> bool {
+        self.absent_lock.as_ref().is_some_and(AbsentLock::is_known)
     }
 
     /// Returns whether this violation is an error that neither a comment nor the baseline accepts.

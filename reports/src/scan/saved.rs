@@ -16,8 +16,8 @@ pub struct SavedReport {
 #[derive(Clone, Debug, Deserialize)]
 pub struct SavedFinding {
     level: Level,
-    /// The number of the finding in the scan's report, as `rowlock show N` takes it. The note on
-    /// races in libraries has none.
+    /// The number of the finding in the scan's report, as `rowlock show N` takes it. A note has
+    /// none.
     pub number: Option<usize>,
     /// Whether this finding has made the scan fail.
     pub fails: bool,

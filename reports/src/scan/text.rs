@@ -478,7 +478,8 @@ fn count_findings(findings: &Findings<'_>) -> String {
         text += &format!(", {} accepted", number(findings.accepted.len()));
     }
     if errors().next().is_none() && !findings.new.is_empty() {
-        text += &format!(", 1 note (details: {} show note)", findings.program);
+        let notes = pluralize(findings.new.len() as u64, "note");
+        text += &format!(", {notes} (details: {} show note)", findings.program);
     }
     text + ". "
 }

@@ -244,6 +244,10 @@ impl Evidence {
                 || other.test == race.test
                 || !self.have_different_checks([old, occurrence])
         });
+        // A change that removes a lock in Redis has the same race as its base, because that lock has
+        // no effect in a scan. The race is new nevertheless.
+        let related =
+            related.filter(|(_, old)| !old.lacks_known_lock() || occurrence.lacks_known_lock());
         let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
             self.changed_files
                 .iter()
@@ -336,6 +340,7 @@ fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_reports::scan::AbsentLock;
     use rowlock_reports::site::Owner;
     use rowlock_scenarios::source::source_frame;
 
@@ -538,5 +543,16 @@ mod tests {
             let found = ages(Evidence::default(), &[race(head)], race(base));
             assert_eq!(found, [expected], "{head} after {base}");
         }
+    }
+
+    #[test]
+    fn a_race_is_new_if_the_change_removes_its_lock_in_redis() {
+        let mut locked = race("a differs n");
+        locked.occurrences[0].absent_lock = Some(AbsentLock::InRedis("a".to_owned()));
+        let head = [race("a differs n"), locked.clone()];
+        assert_eq!(
+            ages(Evidence::default(), &head, locked),
+            [Age::New, Age::Old]
+        );
     }
 }

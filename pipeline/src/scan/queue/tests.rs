@@ -77,7 +77,7 @@ pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
         site: Site::new(kind, &[], &Default::default()),
         checker: None,
         check_sql: None,
-        assumes_caller: false,
+        absent_lock: None,
         is_checked_table_wrong: false,
         message: String::new(),
         detail: String::new(),

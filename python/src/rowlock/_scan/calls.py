@@ -4,8 +4,8 @@ A direct call is a call from a test to a function of the application, such as ``
 is recorded only if it writes to the database.
 
 In a race, the scan takes the place of the function's real caller: it first reloads the model
-objects among the arguments from the database. A function is skipped if all its other callers in the
-tests hold a lock; see `locks`.
+objects among the arguments from the database. If all other callers of the function in the tests
+hold a lock, its findings are only notes; see `locks`.
 
 A call begins at the outermost frame of the application, or at the frame of a library's decorator
 around it, such as ``atomic``. The test process forks at that point, so that the call can be
@@ -61,11 +61,7 @@ _BREADTH_MAX = 1000
 _CALLS_PER_TEST = 16
 _WRITING_CALLS_PER_TEST = 4
 
-# The reasons for skipping a call, each with its advice.
-_LOCKED = (
-    "every request or call that reaches the function in the tests takes a lock first",
-    "if production also calls it without a lock, scan only the test that calls it directly",
-)
+# A reason for skipping a call, with its advice.
 _LOCKED_BY_TEST = (
     "the test takes a lock before it calls the function",
     "if production calls the function without a lock, add a test that does the same",
@@ -172,6 +168,7 @@ class Call(Request):
             "is_internal": self.is_internal and not self.is_job,
             "loads_at": loads_at,
             "supplies_transaction": self.lacks_transaction,
+            "lock": session.locked_functions.get(self.locks.outer),
         }
         return {**super().message(), "caller": caller}
 
@@ -236,8 +233,6 @@ def begin(start: FrameType) -> bool:
             call.is_internal |= bool(held)
             if not call.is_job and any(each is not locks.until_the_end for each in held):
                 call.skip(*_LOCKED_BY_TEST)
-            if call.locks.outer in session.locked_functions:
-                call.skip(*_LOCKED)
             with call.guard():
                 for database in databases:
                     database.watch(call)

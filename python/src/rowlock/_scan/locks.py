@@ -1,17 +1,20 @@
 """Finds the functions that the application only calls while it holds a lock.
 
 For example, a view locks an order with ``FOR UPDATE`` and then calls ``apply_discount``. A test may
-call ``apply_discount`` directly, without the lock, and a race of that call would be a false alarm.
+call ``apply_discount`` directly, without the lock, and production may not have that race.
 So for each write in the first run of the tests, the scan notes which functions on the call stack
-were entered while a lock was already held.
+were entered while a lock was already held. A race in such a function is reported as a note that
+names the lock, because the scan cannot tell whether the lock protects the right rows.
 """
 
 from __future__ import annotations
 
 import functools
 import re
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from types import FrameType
+from typing import NamedTuple
 
 from rowlock._scan import sources
 
@@ -32,8 +35,9 @@ IsHeld = Callable[[], bool]
 
 # Describes a function that was on the call stack during a write. The items are its `sources.place`;
 # the place of the function that the test called directly to get there, or "" in an HTTP request, a
-# task or a command; and whether a lock was already held when the function was entered.
-Visit = tuple[str, str, bool]
+# task or a command; and the description of a lock that was already held when the function was
+# entered, or "" if there was none.
+Visit = tuple[str, str, str]
 
 
 def until_the_end() -> bool:
@@ -75,52 +79,96 @@ class Locks:
 
     Attributes:
         outer: If the request is a test's direct call of a function, the `sources.place` of that
-            function. It is empty for an HTTP request, a task or a command, which are never skipped
-            because of a caller's lock.
+            function. It is empty for an HTTP request, a task or a command, which have no caller
+            that could hold a lock.
         visits: The functions that were on the call stack during the request's writes, each with
-            whether it was entered while a lock was held.
+            the lock under which it was entered.
     """
 
     def __init__(self) -> None:
         self.outer = ""
         self.visits: set[Visit] = set()
         # The locks, by their SQL statement or their cache key. Each has a function that reports
-        # whether it is still held, and the functions that were on the stack when it was taken.
-        self._taken: dict[str, tuple[IsHeld, set[str]]] = {}
+        # whether it is still held, the functions that were on the stack when it was taken, and its
+        # description.
+        self._taken: dict[str, tuple[IsHeld, set[str], str]] = {}
 
     def take(self, name: str, is_held: IsHeld, stack: Iterable[str]) -> None:
         if name not in self._taken or not self._taken[name][0]():
-            self._taken[name] = is_held, set(stack)
+            self._taken[name] = is_held, set(stack), _describe()
 
     def release(self, name: str) -> None:
         self._taken.pop(name, None)
 
     def note_write(self, stack: Iterable[str]) -> None:
-        held = [running for is_held, running in list(self._taken.values()) if is_held()]
+        held = [(places, lock) for is_held, places, lock in list(self._taken.values()) if is_held()]
         for place in set(stack) - {self.outer}:
-            self.visits.add((place, self.outer, any(place not in running for running in held)))
+            outer_lock = next((lock for places, lock in held if place not in places), "")
+            self.visits.add((place, self.outer, outer_lock))
 
 
-def always_locked(visits: Collection[Visit]) -> set[str]:
-    """Returns the functions that are entered with a lock held in every recorded call path.
+class RedisKey(NamedTuple):
+    key: str
+    # Whether the key is in a fake in the memory of this process, and not on a server.
+    is_fake: bool
+
+
+class RedisKeys:
+    """Tracks the keys of Redis that one request changes, in order to recognize a lock among them.
+
+    Attributes:
+        lock: A key that the request has set on condition that it did not exist, or that it has set
+            before an SQL write and changed again afterward. A key on a server takes precedence.
+    """
+
+    def __init__(self) -> None:
+        self.lock: RedisKey | None = None
+        self._set: set[RedisKey] = set()
+        self._set_before_write: set[RedisKey] = set()
+
+    def note_sql_write(self) -> None:
+        self._set_before_write |= self._set
+
+    def note_change(self, key: RedisKey, *, is_conditional: bool, is_removal: bool) -> None:
+        is_lock = is_conditional or key in self._set_before_write
+        if is_lock and (self.lock is None or not key.is_fake):
+            self.lock = key
+        # A cached value is often removed both before and after a write, and that takes no lock.
+        if not is_removal:
+            self._set.add(key)
+
+
+def _describe() -> str:
+    """Names a lock by the innermost function of the application that is taking it."""
+    if (frame := next(running_functions(sys._getframe(), None), None)) is None:
+        return "the lock that a library takes"
+    code = frame.f_code
+    # The text is sent to `rowlock` as JSON, which has to be valid Unicode.
+    file = code.co_filename.rpartition("/")[2].encode(errors="replace").decode()
+    return f"the lock that `{code.co_name}` takes at {file}:{frame.f_lineno}"
+
+
+def always_locked(visits: Collection[Visit]) -> dict[str, str]:
+    """Maps each function that is entered under a lock in every recorded call path to such a lock.
 
     A test may also call such a function directly, without the lock. The functions that it calls in
     that case still count as locked, since production would hold the lock there too.
     """
     found: set[str] = set()
     while True:
-        free = {place for place, outer, is_locked in visits if not is_locked and outer not in found}
+        free = {place for place, outer, lock in visits if not lock and outer not in found}
         if (locked := {place for place, *_ in visits} - free) == found:
-            return found
+            described = {place: lock for place, _, lock in sorted(visits) if lock}
+            return {place: described.get(place, "the lock of its callers") for place in found}
         found = locked
 
 
-def running_functions(frame: FrameType | None, outer: FrameType | None) -> Iterator[str]:
-    """Yields the `sources.place` of each application function on a call stack.
+def running_functions(frame: FrameType | None, outer: FrameType | None) -> Iterator[FrameType]:
+    """Yields the frame of each application function on a call stack.
 
     It begins at `frame`, and stops before `outer`.
     """
     while frame is not None and frame is not outer:
         if sources.is_application(frame.f_code.co_filename):
-            yield sources.place(frame.f_code)
+            yield frame
         frame = frame.f_back

@@ -246,7 +246,7 @@ class Session:
         self.edits = Edits()
         # The functions that the application only calls while it holds a lock, as found in the first
         # run of the tests; see `locks.always_locked`. It is empty during that run.
-        self.locked_functions: set[str] = set()
+        self.locked_functions: dict[str, str] = {}
         # The names of the functions that wrote when a test called them directly, in the first run
         # of the tests. It is None during that run.
         self.writing_calls: set[str] | None = None
@@ -301,6 +301,7 @@ class Request:
         mock_calls: One item for each call of a mock that may be a side effect, with the key that
             identifies the mock, and the mock itself.
         locks: The locks that it has taken, and the functions that have written under them.
+        redis_keys: The keys of Redis that it has changed, one of which may serve as a lock.
         functions: In a scan of a pull request, the changed functions that it has run.
         state: The number by which ``rowlock`` refers to the rows before the request, once it has
             read them.
@@ -323,6 +324,7 @@ class Request:
         self.contents = Contents()
         self.mock_calls: list[tuple[str, Any]] = []
         self.locks = locks.Locks()
+        self.redis_keys = locks.RedisKeys()
         self.functions: set[str] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
@@ -592,6 +594,7 @@ class Request:
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
             "functions": sorted(self.functions),
+            "redis_lock": self.redis_keys.lock and self.redis_keys.lock._asdict(),
             "skip": self.reason,
             "advice": self.advice,
         }
@@ -613,7 +616,8 @@ class Request:
 
     def stack(self) -> Iterator[str]:
         """Yields the `sources.place` of each application function that this request is now in."""
-        return locks.running_functions(sys._getframe(1), self._frame)
+        frames = locks.running_functions(sys._getframe(1), self._frame)
+        return (sources.place(frame.f_code) for frame in frames)
 
 
 def may_write(sql: str) -> bool:
@@ -673,6 +677,7 @@ def record(sql: str, transaction: Callable[[], locks.IsHeld] | None = None) -> R
         request.statements.append(sql)
         if may_write(sql):
             request.locks.note_write(request.stack())
+            request.redis_keys.note_sql_write()
         elif is_held := locks.taken_by(sql, transaction):
             request.locks.take(sql, is_held, request.stack())
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):

@@ -27,6 +27,7 @@ _ADAPTERS = {
     "asgi": "starlette",
     "jinja": "jinja2",
     "cachelib": "cachelib",
+    "redis": "redis",
 }
 
 _CALLS = "calls.json"
@@ -50,8 +51,8 @@ class Remarks(NamedTuple):
         blind_spot: The message to print if no process has recorded an HTTP request. It is empty
             unless the tests seem to use a web framework that a scan cannot record.
         writing_calls: The names of the functions that wrote when a test called them directly.
-        visits: The functions that were on the call stack during writes, with whether each was
-            entered under a lock; see `locks.Visit`.
+        visits: The functions that were on the call stack during writes, each with the lock under
+            which it was entered; see `locks.Visit`.
     """
 
     problems: list[str]
@@ -72,7 +73,7 @@ def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
     tests again read the file in `Recording.join`.
     """
     writing = [route for each in remarks for route in each.writing_calls]
-    locked = sorted(locks.always_locked([visit for each in remarks for visit in each.visits]))
+    locked = locks.always_locked([visit for each in remarks for visit in each.visits])
     (directory / _CALLS).write_text(json.dumps([writing, locked]), encoding="utf-8")
 
 
@@ -124,7 +125,7 @@ class Recording:
             if not session.is_noting:
                 self._wanted = set(greeting["recorded"])
                 saved = json.loads((client.directory / _CALLS).read_bytes())
-                session.writing_calls, session.locked_functions = map(set, saved)
+                session.writing_calls, session.locked_functions = set(saved[0]), saved[1]
             elif greeting["changed"] is None or session.edits:
                 self._wanted = None
 

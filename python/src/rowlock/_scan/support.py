@@ -19,6 +19,7 @@ _SUPPORTED = {
     "starlette": ("Starlette", (0, 14)),
     "jinja2": ("Jinja", (2, 0)),
     "cachelib": ("cachelib", (0, 1)),
+    "redis": ("redis-py", (2, 0)),
 }
 
 # The display names of web frameworks, by module. They are used only for messages. A framework
