@@ -818,7 +818,6 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         change: change.clone(),
         ..unreached.clone()
     };
-    assert_eq!(Findings::new(&large_change, &none).status(), Status::Pass);
     let skipped_change = ScanReport {
         change,
         ..scan_of(vec![RaceReport::skipped(
@@ -851,6 +850,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
             "Not reached: 5 tests, because the time limit of the scan was reached\n    \
              missing: 2 races of a request against a copy of itself",
         ),
+        (large_change, false, "the time ran out"),
         (skipped_change, false, "every request was skipped"),
         (cut_short, false, "no race ran to its end"),
         (ScanReport::default(), false, "no request was recorded"),
@@ -873,6 +873,43 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         assert!(!text.contains("No race found"), "{text}");
         assert!(formats::junit(&findings).contains("errors=\"1\""));
         assert_eq!(formats::annotations(&findings)[0].level, "error");
+    }
+}
+
+#[test]
+fn a_pull_request_passes_only_with_its_changed_routes_finished_and_time_to_spare() {
+    let status = |route, coverage, has_late_probes| {
+        let mut races = ["POST /a", "POST /b", route].map(|route| race(&[route], Vec::new()));
+        races[2].coverage = coverage;
+        let scan = ScanReport {
+            change: Some(ChangeReport {
+                changed_routes: ["POST /changed".to_owned()].into(),
+                ..ChangeReport::default()
+            }),
+            has_late_probes,
+            ..scan_of(races.into())
+        };
+        Findings::new(&scan, &Policy::default()).status()
+    };
+    let hangs = || Reason::from("it hangs".to_owned());
+    assert_eq!(
+        status("POST /changed", Coverage::Complete, false),
+        Status::Pass
+    );
+    assert_eq!(
+        status("POST /other", Coverage::Skipped(hangs()), false),
+        Status::Pass
+    );
+    for (route, coverage, has_late_probes) in [
+        ("POST /changed", Coverage::Skipped(hangs()), false),
+        ("POST /changed", Coverage::CutShort(hangs()), false),
+        ("POST /changed", Coverage::Complete, true),
+        ("POST /other", Coverage::CutShort(Reason::OutOfTime), false),
+    ] {
+        assert_eq!(
+            status(route, coverage, has_late_probes),
+            Status::Inconclusive
+        );
     }
 }
 

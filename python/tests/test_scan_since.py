@@ -211,10 +211,10 @@ def test_a_decorator_affects_more_than_the_request_that_imports_it(scan):
 
 
 @pytest.mark.long
-def test_requests_that_do_not_fit_the_budget_do_not_fail_the_scan(scan):
+def test_requests_that_do_not_fit_the_budget_make_the_scan_inconclusive(scan):
     change = VIEWS, "get_response(request)", "get_response(request) or None"
     status, _, summary = scan(change, options=["--rowlock-max-time=1ms", "--rowlock-jobs=1"])
-    assert (status, summary["distinct"], summary["distinct_raced"]) == (0, 5, 0)
+    assert (status, summary["distinct"], summary["distinct_raced"]) == (3, 5, 0)
     assert summary["unreached_tests"] > 0
 
 

@@ -139,8 +139,8 @@ struct Search {
     )]
     fixes: args::TryFixes,
     /// Time limit for all races together, such as 30s or 5min. The races that are most likely to
-    /// find a bug run first [default: none; with --since, as long as the tests take, but at least
-    /// 30s]
+    /// find a bug run first. With --since, a scan that reaches the limit does not pass
+    /// [default: none]
     #[arg(long, value_name = "DURATION")]
     max_time: Option<String>,
     /// Number of races that run in parallel [default: the number of cores]

@@ -101,6 +101,23 @@ pub(super) struct Role {
     /// Distinguishes requests that have the same route and statements but must each be raced, such
     /// as two that run different changed functions of a pull request.
     pub(super) variant: String,
+    /// How a pull request affects the request, if that is why the request was selected.
+    pub(super) impact: Option<Impact>,
+}
+
+/// How directly a pull request affects a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Impact {
+    /// The request runs a changed function, for which another route counts as the changed one.
+    SharesFunction,
+    /// The request goes to a [changed route](rowlock_reports::scan::ChangeReport::changed_routes).
+    ChangedRoute,
+}
+
+impl Role {
+    pub(super) fn has_changed_route(&self) -> bool {
+        self.impact == Some(Impact::ChangedRoute)
+    }
 }
 
 /// Returns a hash that is valid within this process.

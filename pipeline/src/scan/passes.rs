@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::time::Instant;
 
 use rowlock_model::redact;
 use rowlock_reports::scan::{Race, Reason, ScanReport};
@@ -57,7 +56,7 @@ pub(super) struct Agenda<'a> {
     pub(super) selection: &'a Selection<'a>,
     /// The tests to record, as indexes into `Notes::tests`, the most useful first.
     pub(super) tests: Vec<usize>,
-    /// The options of the races, which may differ from the user's in their budget and their fixes.
+    /// The options of the races, which may differ from the user's in their shard and their fixes.
     pub(super) options: &'a ScanOptions,
     /// If this is set, only races between the same routes as one of these are run. It is used to
     /// repeat the races that had findings.
@@ -73,22 +72,12 @@ impl Agenda<'_> {
     /// Plans the runs of the test suite that are needed to race `self.tests`. Each entry has the
     /// tests to run, which of their races to plan, and the order of those races. The caller removes
     /// from each run the tests that an earlier run has finished, so the last run is usually empty
-    /// if there are few requests. `has_own_budget` is whether the user has set a time limit.
-    fn passes(
-        &self,
-        has_named_tests: bool,
-        has_own_budget: bool,
-    ) -> Vec<(Vec<usize>, Depth, Order)> {
+    /// if there are few requests.
+    fn passes(&self, has_named_tests: bool) -> Vec<(Vec<usize>, Depth, Order)> {
         let noted = &self.selection.notes.tests;
         let writers = self.tests.iter().map(|test| noted[*test].writers.len());
         let is_small = writers.sum::<usize>() <= WAITING_REQUESTS_MAX;
-        // A few requests fit into the default time budget of a pull request, so a brief first
-        // search of each race would only add runs.
-        let order = if is_small && !has_own_budget {
-            Order::CopiesFirst
-        } else {
-            Order::BriefCopiesFirst
-        };
+        let order = Order::CopiesFirst;
         let mut passes = if is_small || !has_named_tests || !self.is_same_code {
             vec![(self.tests.clone(), Depth::All, order)]
         } else {
@@ -152,7 +141,6 @@ impl Scanner<'_> {
         let options = self.options;
         let states = &States::new(options);
         let head = Version { base: None, states };
-        let start = Instant::now();
         let noted = self.note(head, None);
         self.observer.recorded();
         let (notes, mut remarks) = noted?;
@@ -161,7 +149,7 @@ impl Scanner<'_> {
             progress,
             ..
         } = match change {
-            Some(change) => pull_request::scan(self, change, head, &notes, start.elapsed())?,
+            Some(change) => pull_request::scan(self, change, head, &notes)?,
             None => {
                 let selection = &Selection::all(&notes);
                 let agenda = Agenda {
@@ -294,10 +282,7 @@ impl Scanner<'_> {
         let _directory = self.suite.enter(version)?;
         let notes = selection.notes;
         let progress = Mutex::new(Progress::default());
-        let plan = agenda.passes(
-            self.suite.has_named_tests(),
-            self.options.budget().is_some(),
-        );
+        let plan = agenda.passes(self.suite.has_named_tests());
         let begins_with_copies = plan.iter().any(|(_, depth, _)| *depth == Depth::Copies);
         let mut remarks = Vec::new();
         let Scanner {

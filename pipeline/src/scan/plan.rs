@@ -24,7 +24,8 @@ use pairs::Pairs;
 /// Which races of a test are planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Only the races of each request against a copy of itself.
+    /// Only the races of each request against a copy of itself, and the probes of the changed routes
+    /// of a pull request.
     Copies,
     /// The races of each request against a copy of itself, and those between different requests.
     /// Also the preliminary runs (*probes*) that look for races just before a limit such as a
@@ -312,7 +313,8 @@ impl<'a> Planner<'a> {
             is_tentative: false,
             swap: Swap::default(),
         })?;
-        if depth == Depth::Copies || !self.admits(&spec.race, true) {
+        let is_probed = depth == Depth::All || request.role.has_changed_route();
+        if !is_probed || !self.admits(&spec.race, true) {
             return is_wanted.then_some(spec);
         }
         // Often only one of the later tests configures a limit, and its request differs from the
@@ -341,7 +343,7 @@ impl<'a> Planner<'a> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::capture::{Handler, PausedFork, Replay, Role};
+    use super::super::capture::{Handler, Impact, PausedFork, Replay, Role};
     use super::super::queue::Wait;
     use super::super::state::State;
     use super::*;
@@ -747,6 +749,24 @@ pub(super) mod tests {
         assert_eq!(
             plan(&mut Planner::new(&options), test(&requests)),
             ["POST /a [0]"]
+        );
+    }
+
+    #[test]
+    fn a_changed_helper_has_a_bounded_number_of_pairs_without_a_changed_route() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut pairs_of = |route: &str, impact| {
+            let mut test = test(&[("POST", route, BUY)]);
+            test.requests[0].role.impact = Some(impact);
+            planner.plan(test).len() - 1
+        };
+        let indirect = (0..20).map(|at| pairs_of(&format!("/{at}"), Impact::SharesFunction));
+        assert_eq!(indirect.sum::<usize>(), pairs::INDIRECT_MAX);
+        assert_eq!(pairs_of("/changed", Impact::ChangedRoute), 20);
+        assert_eq!(
+            planner.report(&[]).unraced_pairs,
+            20 * 19 / 2 - pairs::INDIRECT_MAX
         );
     }
 }

@@ -4,12 +4,14 @@
 //! Whether a race is new cannot be read from the diff. Removing a lock in one function causes a
 //! race on the unchanged lines of another, and moving code changes the lines of an old race. So
 //! each race with a finding runs on the base too.
+//!
+//! There is no default time limit, because whether a change passes must not depend on the load of
+//! the machine.
 
 mod compare;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rowlock_reports::scan::{ChangeReport, Coverage, Occurrence, Race, RaceReport, ScanReport};
 
@@ -24,10 +26,6 @@ use super::state::States;
 use super::suite::Version;
 use crate::run::{Failure, TryFixes};
 use crate::supervise;
-
-/// The minimum of the default time budget for the races of a pull request. If the test suite takes
-/// longer than this, the default budget is the duration of the suite.
-const BUDGET_MIN: Duration = Duration::from_secs(30);
 
 /// The version of the project before the pull request. Many scans never need to run it, so its copy
 /// of the project is made on first use.
@@ -72,28 +70,24 @@ struct PullRequest<'a, 's> {
 }
 
 /// Races the requests that a pull request affects, and separates the new findings from those that
-/// its base commit has too. `notes` has the requests from the first run of the tests, and
-/// `suite_time` is the duration of that run.
+/// its base commit has too. `notes` has the requests from the first run of the tests.
 pub(super) fn scan(
     scanner: &mut Scanner<'_>,
     change: &Change,
     head: Version<'_>,
     notes: &Notes,
-    suite_time: Duration,
 ) -> Result<Raced, Failure> {
     let options = scanner.options;
     let has_named_tests = scanner.suite.has_named_tests();
-    let mut with_budget = options.clone();
+    let mut without_fixes = options.clone();
     // Fixes are worth their time only for a finding that has turned out to be new.
     if options.check.fixes != TryFixes::Never {
-        with_budget.check.fixes = TryFixes::AdviceOnly;
+        without_fixes.check.fixes = TryFixes::AdviceOnly;
     }
     let repeated = ScanOptions {
         shard: None,
-        ..with_budget.clone()
+        ..without_fixes.clone()
     };
-    let budget = options.budget().unwrap_or(suite_time.max(BUDGET_MIN));
-    with_budget.check.explore.limits.time_ms = budget.as_millis() as u64;
     let mut pull_request = PullRequest {
         scanner,
         head,
@@ -126,7 +120,7 @@ pub(super) fn scan(
         } else {
             selection.varied_tests()
         },
-        options: &with_budget,
+        options: &without_fixes,
         only: None,
         is_same_code: true,
     };
@@ -151,10 +145,9 @@ impl<'a> PullRequest<'a, '_> {
         } else {
             self.differing_requests()?
         };
-        Ok(Selection::new(self.notes, |id, note| {
-            let is_affected = !note.functions.is_empty() || differing.contains(&id);
-            is_affected.then(|| format!("{:?}", note.functions))
-        }))
+        let selection = Selection::affected(self.notes, &differing);
+        self.summary.changed_routes = selection.changed_routes();
+        Ok(selection)
     }
 
     /// Finds the requests that the pull request affects although they run no changed function, for

@@ -22,7 +22,7 @@ const MAX_RESUMED: usize = 200;
 
 /// Limits the share of the time budget for *probes* that cannot be postponed. A probe is a search
 /// for further races, such as one just before a quota is used up. Probes normally run last, but
-/// some tests must finish their races before their teardown. Under [`Order::BriefCopiesFirst`], the
+/// some tests must finish their races before their teardown. Under [`Order::CopiesFirst`], the
 /// probes of such tests may run only until the time budget divided by this number is spent, which
 /// leaves time for the other tests.
 const EARLY_PROBES_DIVISOR: u32 = 4;
@@ -49,11 +49,11 @@ pub(super) enum Order {
     AsPlanned,
     /// The race of each request against a copy of itself runs first. All other work waits until the
     /// current run of the tests has no tests left.
-    CopiesFirst,
-    /// Like `CopiesFirst`, but under a time budget the races against copies begin with a
+    ///
+    /// Under a time budget the races against copies begin with a
     /// [brief](Assignment::is_brief) search, and their full searches are postponed too. This
     /// repeats some runs, but finds more if the budget is too short for all races.
-    BriefCopiesFirst,
+    CopiesFirst,
 }
 
 /// Identifies an entry of the queue, in the order of planning. A planned race or probe has 0 as its
@@ -76,6 +76,10 @@ pub(super) enum Work {
 /// orders those races by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
+    /// The race of a pull request's changed route against a copy of itself, its probe, and the races
+    /// that the probe finds. A race in a new quota shows only just before that quota is used up.
+    /// This work starts while the tests are still running, and may use the whole time budget.
+    ChangedRoute,
     /// Work that may start while the tests are still running. It is ordered by the
     /// [rank](super::capture::Role::rank) of its request, where 0 is the most useful.
     Urgent(usize),
@@ -92,17 +96,14 @@ enum Priority {
     /// The full search of a race between two different requests, after a brief first search without
     /// a new error.
     ResumedPair(Reverse<u32>),
-    /// A search for further races, such as one just before a quota is used up, and the races that
-    /// it finds. It has this priority under `Order::CopiesFirst` with a time budget, and
-    /// `LateProbe` otherwise.
-    Probe,
     /// The first search of a race between two different requests of one test.
     Pair,
     /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain): it has a direct call of
     /// a function, requests from two tests, a copy of a request with other values, or initial rows
     /// from just before a limit such as a quota.
     Extra,
-    LateProbe,
+    /// A search for further races, such as one just before a quota is used up.
+    Probe,
 }
 
 impl Priority {
@@ -186,14 +187,14 @@ impl Queue {
     pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
         let first = (self.planned, 0);
         self.tests_left = self.tests_left.saturating_sub(1);
-        let mut all = Vec::from_iter(all.map(|work| (self.priority(&work), work)));
+        let mut all = Vec::from_iter(all.map(|work| (Queue::priority(&work), work)));
         if wait == Wait::ForEnd {
             all.sort_by_key(|(priority, _)| *priority);
         }
         let is_urgent = self.order == Order::AsPlanned || wait == Wait::ForEnd;
         for (usual, work) in all {
             let priority = if is_urgent {
-                Priority::Urgent(0)
+                usual.min(Priority::Urgent(0))
             } else {
                 usual
             };
@@ -205,15 +206,14 @@ impl Queue {
 
     /// Returns the priority that new work gets if it may be postponed until later tests have added
     /// theirs.
-    fn priority(&self, work: &Work) -> Priority {
+    fn priority(work: &Work) -> Priority {
         match work {
-            // A race in a newly added quota shows only just before that quota is used up. So the
-            // search for such limits comes before the many pairs of different requests, which could
-            // use up the budget.
-            Work::Probe(_) if self.order == Order::CopiesFirst && self.budget.is_some() => {
-                Priority::Probe
+            Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })
+                if !spec.is_pair() && spec.requests[0].role.has_changed_route() =>
+            {
+                Priority::ChangedRoute
             }
-            Work::Probe(_) => Priority::LateProbe,
+            Work::Probe(_) => Priority::Probe,
             Work::Race(spec) if !spec.race.basis.is_plain() => Priority::Extra,
             Work::Race(spec) if spec.is_pair() => Priority::Pair,
             Work::Race(spec) => Priority::Urgent(spec.requests[0].role.rank.unwrap_or_default()),
@@ -274,7 +274,7 @@ impl Queue {
         self.running.insert(position);
         self.busy_since.get_or_insert(now);
         let budget = self.budget.map(|all| match (&work, priority) {
-            (Work::Probe(_), Priority::Urgent(_)) if self.order == Order::BriefCopiesFirst => {
+            (Work::Probe(_), Priority::Urgent(_)) if self.order == Order::CopiesFirst => {
                 all / EARLY_PROBES_DIVISOR
             }
             _ => all,
@@ -282,7 +282,7 @@ impl Queue {
         let left = budget.map(|budget| budget.saturating_sub(self.spent(now)));
         let is_awaited = self.urgent().any(|(_, work)| matches!(work, Work::Race(_)));
         let is_first_search = matches!(priority, Priority::Urgent(_) | Priority::Yielded(_));
-        let is_brief = self.order == Order::BriefCopiesFirst && left.is_some() && is_first_search;
+        let is_brief = self.order == Order::CopiesFirst && left.is_some() && is_first_search;
         let assignment = Assignment {
             position,
             priority,

@@ -1,12 +1,13 @@
 //! Chooses from the [notes](super::notes) the requests to race, their order, and the tests that run
 //! again.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_reports::scan::{Opponent, RaceReport, Reason};
 
 use super::ScanOptions;
-use super::capture::{Role, Test};
+use super::capture::{Impact, Role, Test};
 use super::notes::{Note, NoteId, Notes};
 use super::plan::{describe_race, is_left_out, owns};
 use super::shape::{Usage, Vocabulary};
@@ -21,6 +22,7 @@ struct Group {
     /// The requests of the group in the order of the suite, except that those which cannot be raced
     /// come last.
     members: Vec<NoteId>,
+    impact: Option<Impact>,
 }
 
 /// The requests that a scan has selected for racing, in groups of similar ones. The other requests
@@ -58,7 +60,11 @@ impl<'a> Selection<'a> {
         let mut groups = Vec::new();
         for ((_, variant), mut members) in alike {
             members.sort_by_key(|id| notes.get(*id).obstacle.is_some());
-            groups.push(Group { variant, members });
+            groups.push(Group {
+                variant,
+                members,
+                impact: None,
+            });
         }
         let first = |group: &Group| notes.get(group.members[0]);
         // Direct calls come after HTTP requests, because many only prepare a test, or are a part of
@@ -66,6 +72,10 @@ impl<'a> Selection<'a> {
         groups.sort_by_key(|group| (first(group).is_call, group.members[0]));
         let groups = in_rounds(groups, |group| &first(group).analysis.checked_writes);
         let groups = in_rounds(groups, |group| &first(group).functions);
+        Selection::ranked(notes, groups)
+    }
+
+    fn ranked(notes: &'a Notes, groups: Vec<Group>) -> Selection<'a> {
         let mut ranks = BTreeMap::new();
         for (rank, group) in groups.iter().enumerate() {
             ranks.extend(group.members.iter().map(|id| (*id, rank)));
@@ -75,6 +85,45 @@ impl<'a> Selection<'a> {
             groups,
             ranks,
         }
+    }
+
+    /// Selects the requests that a pull request affects: those that run a changed function, and the
+    /// `differing` ones, whose statements or tables are different on the base commit. The requests
+    /// to the [changed routes](Self::changed_routes) rank first.
+    pub(super) fn affected(notes: &'a Notes, differing: &BTreeSet<NoteId>) -> Selection<'a> {
+        let Selection { mut groups, .. } = Selection::new(notes, |id, note| {
+            let is_affected = !note.functions.is_empty() || differing.contains(&id);
+            is_affected.then(|| format!("{:?}", note.functions))
+        });
+        let first = |group: &Group| notes.get(group.members[0]);
+        let mut changed = BTreeSet::from_iter(differing.iter().map(|id| &notes.get(*id).endpoint));
+        for function in &notes.functions {
+            let users = groups
+                .iter()
+                .map(first)
+                .filter(|note| note.functions.contains(function));
+            let best = users.min_by_key(|note| (note.obstacle.is_some(), note.is_call));
+            changed.extend(best.map(|note| &note.endpoint));
+        }
+        for group in &mut groups {
+            group.impact = Some(if changed.contains(&first(group).endpoint) {
+                Impact::ChangedRoute
+            } else {
+                Impact::SharesFunction
+            });
+        }
+        groups.sort_by_key(|group| Reverse(group.impact));
+        Selection::ranked(notes, groups)
+    }
+
+    /// Returns the routes that the scan of a pull request must race to the end in order to pass;
+    /// see [`ChangeReport::changed_routes`](rowlock_reports::scan::ChangeReport::changed_routes).
+    pub(super) fn changed_routes(&self) -> BTreeSet<String> {
+        self.groups
+            .iter()
+            .filter(|group| group.impact == Some(Impact::ChangedRoute))
+            .map(|group| self.notes.get(group.members[0]).endpoint.clone())
+            .collect()
     }
 
     /// Selects every request that writes.
@@ -192,6 +241,7 @@ impl<'a> Selection<'a> {
                 note,
                 rank: rank.or(is_full_scan.then_some(usize::MAX)),
                 variant: rank.map_or(String::new(), |rank| self.groups[rank].variant.clone()),
+                impact: rank.and_then(|rank| self.groups[rank].impact),
             };
         }
         let mut selected = self.ranks.range((at, 0)..(at + 1, 0));

@@ -17,6 +17,10 @@ pub struct ChangeReport {
     pub commit: String,
     /// Whether anything has changed apart from tests, comments, documentation and dependencies.
     pub changes_application: bool,
+    /// The routes, such as `POST /orders`, that must be raced to the end for the scan to pass. These
+    /// are the first route that runs each changed function, and each route whose statements or
+    /// tables differ from those on the base.
+    pub changed_routes: BTreeSet<String>,
     /// Whether the scan knows which functions each request runs. Otherwise it has compared only
     /// statements.
     pub follows_functions: bool,

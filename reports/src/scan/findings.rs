@@ -8,7 +8,7 @@ use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
 use super::{
-    AbsentLock, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason,
+    AbsentLock, Coverage, FindingKey, FindingKind, Occurrence, Opponent, Race, RaceReport, Reason,
     ScanReport, causes,
 };
 use crate::finding;
@@ -456,6 +456,7 @@ impl<'a> Findings<'a> {
 
     /// Returns the status of the worst new finding that fails the scan. Without one, returns
     /// `Inconclusive` if most requests were not raced, some may be missing, or none has succeeded.
+    /// A pull request is also inconclusive if the time has run out, or a changed route is unfinished.
     pub fn status(&self) -> Status {
         let statuses = self.new.iter().map(|finding| finding.status);
         let worst = statuses.fold(Status::Pass, Status::max);
@@ -513,21 +514,45 @@ impl<'a> Findings<'a> {
             let has_finished = self.raced().any(|race| cut(race).is_none());
             return !self.is_mostly_skipped() && (has_finished || self.is_empty_shard());
         };
-        // A pull request may affect no request, or more requests than the time budget allows. Its
-        // author is not at fault in either case, so such races do not count as skipped. Neither
-        // does a direct call that the scan does not race, such as that of a function whose callers
-        // hold a lock.
-        let is_excused = |race: &RaceReport| match skip(race) {
-            Some(Reason::Obstacle { .. }) => race.race.basis.has_call() && scan.writing > 0,
-            reason => reason.is_some_and(Reason::is_external),
-        };
-        let copies = scan
+        let has_seen_writes = scan.writing + scan.calls > 0 || !change.changes_application;
+        has_seen_writes
+            && change.undecided.is_empty()
+            && !self.is_mostly_skipped()
+            && !self.is_out_of_time()
+            && self.unfinished_routes().is_empty()
+    }
+
+    /// Returns whether the time limit has kept any race from running to its end.
+    pub(super) fn is_out_of_time(&self) -> bool {
+        let races = self
+            .scan
             .races
             .iter()
-            .filter(|race| race.race.basis.is_repetition() && !is_excused(race));
-        let (skipped, raced): (Vec<_>, Vec<_>) = copies.partition(|race| skip(race).is_some());
-        let has_seen_writes = scan.writing + scan.calls > 0 || !change.changes_application;
-        has_seen_writes && change.undecided.is_empty() && skipped.len() <= raced.len()
+            .filter_map(|race| skip(race).or(cut(race)));
+        let tests = self.scan.unreached_tests.iter().map(|(_, reason)| reason);
+        self.scan.has_late_probes
+            || races
+                .chain(tests)
+                .any(|reason| *reason == Reason::OutOfTime)
+    }
+
+    /// Returns whether a pull request passes only if this race runs to its end. That applies to a
+    /// changed route against an exact copy of itself, from the rows of its test or at a limit.
+    pub(super) fn is_required(&self, race: &Race) -> bool {
+        let mut changes = self.scan.change.iter();
+        race.basis.opponent == Opponent::Copy
+            && changes.any(|change| change.changed_routes.contains(&race.routes[0]))
+    }
+
+    /// Returns the changed routes of a pull request that were not raced to the end.
+    pub(super) fn unfinished_routes(&self) -> Vec<String> {
+        let races = self.scan.races.iter();
+        let routes = races
+            .filter(|report| {
+                report.coverage != Coverage::Complete && self.is_required(&report.race)
+            })
+            .map(|report| report.race.routes[0].clone());
+        Vec::from_iter(BTreeSet::from_iter(routes))
     }
 
     /// Returns whether every request that writes got an error status in its test. The scan can then

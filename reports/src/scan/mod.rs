@@ -55,6 +55,9 @@ pub struct ScanReport {
     /// The number of tests that had to run again to be raced, but were not recorded completely, and
     /// the reason, such as the time limit. It is `None` if there are no such tests.
     pub unreached_tests: Option<(usize, Reason)>,
+    /// Whether the time limit has stopped a search for further races, such as those at a quota.
+    /// The races that it might have found have no entry in `races`.
+    pub has_late_probes: bool,
     /// In a scan of a pull request (`--since`), the comparison with the commit on which the pull
     /// request is based.
     pub change: Option<ChangeReport>,

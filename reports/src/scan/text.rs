@@ -421,6 +421,7 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
         (false, Some(_)) => "The recording is incomplete. ",
         (false, None) => "",
     };
+    let unfinished = findings.unfinished_routes();
     let result = match findings.status() {
         Status::Fail | Status::Review => format!(
             "Details: {0} show N. Accept: {0} accept{1} [N...]",
@@ -445,6 +446,18 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
         Status::Inconclusive if findings.has_only_failures() => format!(
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
         ),
+        Status::Inconclusive if !unfinished.is_empty() => format!(
+            "There is no {new}finding so far, but the change was not raced to the end in {}. \
+             {SEE_REASONS}",
+            some_of(&unfinished, false)
+        ),
+        Status::Inconclusive if findings.scan.change.is_some() && findings.is_out_of_time() => {
+            format!(
+                "There is no {new}finding so far, but the time ran out before the whole change was \
+             raced. Raise --{}max-time.",
+                findings.scan.option_prefix
+            )
+        }
         Status::Inconclusive if findings.is_mostly_skipped() => {
             let skipped = match findings.raced_requests() {
                 (_, 0) => "direct calls",

@@ -265,6 +265,20 @@ fn the_base_is_noted_only_if_the_functions_of_the_requests_do_not_explain_the_ch
 }
 
 #[test]
+fn one_route_for_each_function_and_each_route_with_other_statements_count_as_changed() {
+    let mut tests = fakes([("a", BUY), ("b", BUY), ("c", BUY), ("d", BUY)]);
+    tests[0].function = Some("helper");
+    tests[1].function = Some("helper");
+    tests[2].sql_on_base = Some(CHECKED_BUY);
+    let (passes, report) = scan(&tests, edits(&["helper"], true));
+    assert_eq!(passes, ["(c) (d)", "a c b"]);
+    assert_eq!(
+        Vec::from_iter(report.change.unwrap().changed_routes),
+        ["POST a", "POST c"]
+    );
+}
+
+#[test]
 fn a_changed_function_that_no_request_runs_is_named() {
     let mut tests = fakes([("a", BUY)]);
     tests[0].function = Some("view");

@@ -18,7 +18,7 @@ use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Opponent, Race};
 
 use super::super::ScanOptions;
-use super::super::capture::Origin;
+use super::super::capture::{Impact, Origin};
 use super::super::generated::keep_secrets;
 use super::super::shape::Usage;
 use super::super::spec::RaceSpec;
@@ -44,6 +44,11 @@ const KEPT_ALIKE_MAX: usize = 4;
 /// later tests. Each may keep a paused process alive, so this limits the memory of a scan. The
 /// report says if it was exceeded.
 pub(super) const KEPT_MAX: usize = 200;
+
+/// In a scan of a pull request, the maximum number of pairs in which neither request goes to a
+/// changed route. A change to a helper of 40 routes can have 780 such pairs. Unlike a time limit,
+/// this bound leaves out the same pairs on every machine. The report counts them.
+pub(super) const INDIRECT_MAX: usize = 50;
 
 /// The method and route of each of two different requests that race. The set has only one element
 /// if both requests have the same.
@@ -105,6 +110,10 @@ pub(super) struct Pairs {
     /// For each pair of routes, the number of planned races in each group of similar ones. It
     /// includes the races that belong to other shards.
     planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
+    /// The number of the planned races that count toward [`INDIRECT_MAX`].
+    indirect: usize,
+    /// The pairs of routes of which a race was left out because of [`INDIRECT_MAX`].
+    omitted: BTreeSet<Routes>,
 }
 
 impl Candidate {
@@ -417,6 +426,14 @@ impl Pairs {
             return None;
         }
         *count += 1;
+        let impact = first.request.role.impact.max(second.request.role.impact);
+        if impact == Some(Impact::SharesFunction) && !self.is_thorough {
+            if self.indirect == INDIRECT_MAX {
+                self.omitted.insert(first.routes(second));
+                return None;
+            }
+            self.indirect += 1;
+        }
         if !owns(self.shard, &identity) {
             return None;
         }
@@ -440,11 +457,11 @@ impl Pairs {
         })
     }
 
-    /// Returns the number of pairs of routes that share data but have not been raced, for either of
+    /// Returns the number of pairs of routes that share data but have not been raced, for any of
     /// the reasons that [`notes`](Self::notes) reports as "Not raced".
     pub(super) fn count_unraced(&self, unraced: &[(Race, String)]) -> usize {
         let remarks = [self.apart(), self.failed(unraced)].into_iter().flatten();
-        remarks.map(|(count, _)| count).sum()
+        remarks.map(|(count, _)| count).sum::<usize>() + self.omitted.len()
     }
 
     /// Returns the report's remarks on pairs of different requests that have not been raced.
@@ -467,7 +484,18 @@ impl Pairs {
         });
         let apart = self.apart().map(|(_, remark)| remark);
         let failed = self.failed(unraced).map(|(_, remark)| remark);
-        [apart, dropped, failed].into_iter().flatten().collect()
+        let omitted = (!self.omitted.is_empty()).then(|| {
+            format!(
+                "Not raced: {} of routes that only share a changed function with other routes, \
+                 because the scan of a pull request runs at most {INDIRECT_MAX} such races. A \
+                 thorough or a full scan runs them all.",
+                pluralize(self.omitted.len() as u64, "pair")
+            )
+        });
+        [apart, dropped, failed, omitted]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Counts the pairs of routes in which each may write rows that the other uses, but for which

@@ -7,7 +7,7 @@ use rowlock_reports::scan::Occurrence;
 use rowlock_reports::site::Site;
 
 use super::super::ScanOptions;
-use super::super::capture::Handler;
+use super::super::capture::{Handler, Impact};
 use super::super::plan::Planner;
 use super::super::plan::tests::{BUY, test};
 use super::*;
@@ -19,9 +19,10 @@ const BUDGET: Option<Duration> = Some(Duration::from_secs(8 * 60));
 /// Returns a race whose type follows from `name`. It is between two requests if the name starts
 /// with `pair`, at a limit if it starts with `limit`, and otherwise of a request against its copy.
 /// If the name ends with `command`, a server command handles the request instead of a paused test
-/// process.
+/// process. If it ends with `changed`, the request goes to a changed route of a pull request.
 pub(crate) fn spec(name: &str) -> RaceSpec {
     let mut test = test(&[("POST", name, BUY)]);
+    test.requests[0].role.impact = name.ends_with("changed").then_some(Impact::ChangedRoute);
     if name.ends_with("command") {
         let request = RecordedRequest {
             number: 0,
@@ -104,7 +105,7 @@ fn name(work: &Work) -> String {
 
 fn queue(budget: Option<Duration>, wait: Wait, names: &str) -> Queue {
     let mut queue = Queue::new(budget);
-    queue.order = Order::BriefCopiesFirst;
+    queue.order = Order::CopiesFirst;
     queue.add(names.split_whitespace().map(work), wait);
     queue
 }
@@ -151,12 +152,7 @@ fn order(mut queue: Queue) -> String {
 fn without_brief_searches_each_race_runs_once() {
     let wide = "slow racy pair limit probe limit-done done";
     for (budget, kind, expected) in [
-        (None, Order::BriefCopiesFirst, wide),
-        (
-            BUDGET,
-            Order::CopiesFirst,
-            "slow racy probe limit-done done pair limit",
-        ),
+        (None, Order::CopiesFirst, wide),
         (
             BUDGET,
             Order::AsPlanned,
@@ -219,20 +215,14 @@ fn all_work_of_a_test_that_cannot_wait_is_urgent() {
 }
 
 #[test]
-fn in_a_small_change_a_test_that_cannot_wait_is_probed_before_its_pairs_and_with_the_whole_budget()
-{
-    let planned = |names: &str| {
-        let mut queue = Queue::new(BUDGET);
-        queue.order = Order::CopiesFirst;
-        queue.add(names.split(' ').map(work), Wait::ForEnd);
-        queue
-    };
+fn a_changed_route_is_raced_and_probed_first_and_with_the_whole_budget() {
+    let planned = |names| queue(BUDGET, Wait::ForStart, names);
     assert_eq!(
-        order(planned("pair a probe")),
-        "a probe limit-done done pair"
+        order(planned("pair-changed a changed probe-changed")),
+        "changed probe-changed limit-done done a? a pair-changed"
     );
     let now = Instant::now();
-    let deadline = planned("probe").start(now).unwrap().1.deadline;
+    let deadline = planned("probe-changed").start(now).unwrap().1.deadline;
     assert_eq!(deadline.map(|end| end - now), BUDGET);
 }
 
