@@ -130,6 +130,14 @@ def test_neither_its_name_nor_the_way_to_it_keeps_a_call_from_being_raced(shop, 
     assert [each.is_internal for each in recorded] == [True, False, False]
 
 
+def test_a_loop_is_recorded_up_to_the_call_that_exceeds_a_small_quota(shop, record):
+    def test():
+        for _ in range(6):
+            shop.write()
+
+    assert len(record(test).requests) == 6
+
+
 def test_no_call_begins_after_its_library_has_written(shop, record):
     library = {"calls": calls, "sys": sys}
     source = "def save(sql, *receivers):\n calls.note_other_statement(sql, sys._getframe())\n"

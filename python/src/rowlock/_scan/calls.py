@@ -56,10 +56,9 @@ _HAS_WRITTEN = "_rowlock_has_written"
 _DEPTH_MAX = 4
 _BREADTH_MAX = 1000
 
-# A test may call a function in a loop. These limit how many calls of one function are examined in
-# one test, and how many of those that write are recorded.
+# A test may call a function in a loop. This limits how many calls of one function are examined in
+# one test.
 _CALLS_PER_TEST = 16
-_WRITING_CALLS_PER_TEST = 4
 
 # A reason for skipping a call, with its advice.
 _LOCKED_BY_TEST = (
@@ -95,7 +94,6 @@ class Call(Request):
             opens a transaction around it only for that reason. The report then says so.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again, with the same arguments.
-        earlier_calls: How many calls of the same function have been recorded earlier in this test.
     """
 
     def __init__(self, start: FrameType, target: FunctionType | type, caller: _Caller) -> None:
@@ -114,7 +112,6 @@ class Call(Request):
         self._has_result = not (caller.is_runner or is_in_command)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
-        self.earlier_calls = len(earlier)
         # If an earlier call of the function has written, this one is recorded even if it does not
         # write. For example, a test pays an invoice twice, and the second call is rejected. The two
         # calls are then raced against each other.
@@ -323,8 +320,6 @@ def _recognize(start: FrameType, caller: _Caller) -> Call | None:
     if _in_this_test[key] > _CALLS_PER_TEST:
         return None
     call = Call(start, target, caller)
-    if call.earlier_calls >= _WRITING_CALLS_PER_TEST:
-        return None
     # Recording a call forks the process, which is slower than most calls. So only the functions
     # that have written in the first run of the tests are recorded in later ones.
     if session.writing_calls is not None and call.route not in session.writing_calls:
