@@ -75,9 +75,11 @@ pub(crate) struct Captured {
     /// Whether Rowlock's sandbox denied the application an operation during this request. The
     /// request may then have failed before writes that it would normally make.
     pub(crate) was_denied: bool,
-    /// Identifies the mocked time and the overridden settings of the test during this request. Two
-    /// requests that differ in this value are never raced against each other.
+    /// Identifies the mocked time and the overridden settings of the test during this request.
     pub(crate) environment: String,
+    /// Identifies the mocked time and the caches of the test. Two requests that differ in this value
+    /// are never raced against each other, because production has one clock and shares its caches.
+    pub(crate) clock_and_caches: String,
     /// How to send the request again, or why that is impossible. In the first run of the tests,
     /// which only notes statements and reads no rows, the reason is [`Reason::NotSentAgain`].
     pub(crate) replay: Result<Replay, Reason>,

@@ -391,6 +391,7 @@ pub(super) mod tests {
                 status: 200,
                 statements: vec![sql.to_owned()],
                 environment: String::new(),
+                clock_and_caches: String::new(),
                 functions: BTreeSet::new(),
                 role: Role {
                     rank: Some(0),
@@ -527,8 +528,17 @@ pub(super) mod tests {
         let expected = ["POST /b [0]", "POST /a, POST /b [0, 1]"];
         assert_eq!(plan(&[("POST", "/b", BUY)]), expected);
         assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
-        let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];
-        assert_eq!(plan(&after_a_change), ["POST /notes [0]", "POST /c [0]"]);
+        let reads_notes = format!("SELECT * FROM note; {BUY}");
+        let after_a_change = [
+            ("POST", "/notes", "DELETE FROM note"),
+            ("POST", "/c", &reads_notes),
+        ];
+        let within_test = [
+            "POST /notes [0]",
+            "POST /c [0]",
+            "POST /notes, POST /c [0, 1]",
+        ];
+        assert_eq!(plan(&after_a_change), within_test);
         assert_eq!(planner.report(&[]).unraced_pairs, 2);
         let note = planner.report(&[]).notes.concat();
         assert!(
@@ -711,7 +721,7 @@ pub(super) mod tests {
     fn requests_at_different_mocked_times_are_not_paired() {
         let options = ScanOptions::default();
         let mut test = test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]);
-        test.requests[1].environment = "tomorrow".to_owned();
+        test.requests[1].clock_and_caches = "tomorrow".to_owned();
         let planned = plan(&mut Planner::new(&options), test);
         assert_eq!(planned, ["POST /a [0]", "POST /b [0]"]);
     }
@@ -768,5 +778,26 @@ pub(super) mod tests {
             planner.report(&[]).unraced_pairs,
             20 * 19 / 2 - pairs::INDIRECT_MAX
         );
+    }
+
+    #[test]
+    fn an_unrelated_setting_or_row_neither_prevents_a_pair_nor_replaces_one_of_equal_tests() {
+        let options = ScanOptions::default();
+        for (environment, rows) in [
+            ("a setting", ""),
+            ("", "INSERT INTO note (owner) VALUES (1);"),
+        ] {
+            let mut planner = Planner::new(&options);
+            planner.plan(test(&[("POST", "/a", BUY)]));
+            let equal = test(&[("POST", "/b", BUY)]);
+            let mut other = equal.clone();
+            other.requests[0].environment = environment.to_owned();
+            other.requests[0].replay.as_mut().unwrap().state = state(rows);
+            let has_pair = |test| planner.plan(test).iter().any(RaceSpec::is_pair);
+            assert_eq!(
+                [other.clone(), other, equal].map(has_pair),
+                [true, false, true]
+            );
+        }
     }
 }

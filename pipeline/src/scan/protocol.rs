@@ -159,6 +159,8 @@ struct Request {
     statements: Vec<String>,
     #[serde(default)]
     environment: String,
+    #[serde(default)]
+    clock_and_caches: String,
     state: Option<usize>,
     /// The socket of the paused copy of the test process that can execute this request again (a
     /// [`PausedFork`]).
@@ -404,6 +406,7 @@ impl Request {
             redis_lock: self.redis_lock.map(|lock| lock.key),
             choices: self.contents.choices,
             environment: self.environment,
+            clock_and_caches: self.clock_and_caches,
             functions: self.functions,
             role: Role::default(),
             replay: match (obstacle, state.zip(fork.map(Handler::Fork))) {

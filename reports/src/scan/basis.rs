@@ -37,7 +37,8 @@ pub enum Opponent {
     Rival(Vec<Replacement>),
     /// The same test has sent both requests, the second one later than the first.
     SameTest,
-    /// The two requests come from different tests, in which they started from equal rows.
+    /// The two requests come from different tests, which had equal rows in the tables that the
+    /// requests use.
     OtherTest,
 }
 
@@ -174,8 +175,9 @@ impl Basis {
                 Vec::from_iter(replacements.iter().map(Replacement::describe)).join(", ")
             )),
             Opponent::OtherTest => sentences.push(format!(
-                "The {noun}s come from separate tests, whose rows differ at most in generated \
-                 values, such as UUIDs."
+                "The {noun}s come from separate tests. In the tables that they use, the rows of \
+                 those tests differ at most in generated values, such as UUIDs. Each {noun} has \
+                 the settings of its own test."
             )),
         }
         sentences

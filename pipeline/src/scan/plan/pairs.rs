@@ -2,7 +2,8 @@
 //!
 //! Two requests race if one may write rows that the other reads or writes, and if there are rows
 //! from which both can start. If one test has sent both, these are the rows before either request.
-//! Otherwise both tests must have had the same rows, apart from generated values such as UUIDs.
+//! Otherwise both tests must have had the same rows in the tables that the two requests use, apart
+//! from generated values such as UUIDs.
 //!
 //! No third request affects that decision. However, only a limited number of requests is kept for
 //! pairing with later tests, so a request can be evicted by others. The report counts the evicted
@@ -66,6 +67,9 @@ enum Start {
     /// UUIDs. The race starts from the rows of the second request, and the proxy translates those
     /// values for the first.
     Swapped,
+    /// Like `Shared` or `Swapped`, but the two tests also differ in their settings, or in tables that
+    /// neither request uses.
+    Similar,
 }
 
 /// A key that is equal for similar races between two different requests. It has a description of
@@ -81,6 +85,28 @@ struct Kept {
     /// The contents of the database before the request.
     rows: Arc<Contents>,
     candidate: Arc<Candidate>,
+}
+
+impl Kept {
+    /// Returns how this request can start from the rows of the request of a `later` test, and the
+    /// translation of its generated values. Returns `None` if they need different rows.
+    fn start_with(&self, later: &Kept) -> Option<(Start, Swap)> {
+        let [ours, theirs] = [&self.candidate, &later.candidate];
+        let Some(swap) = self.rows.swap_to(&later.rows, |_| true) else {
+            let is_used = |table: &str| {
+                ours.usage.touched.contains(table) || theirs.usage.touched.contains(table)
+            };
+            return Some((Start::Similar, self.rows.swap_to(&later.rows, is_used)?));
+        };
+        let start = if ours.request.environment != theirs.request.environment {
+            Start::Similar
+        } else if swap.is_empty() {
+            Start::Shared
+        } else {
+            Start::Swapped
+        };
+        Some((start, swap))
+    }
 }
 
 /// Plans the races between two different requests (*pairs*). It remembers which have been planned,
@@ -148,13 +174,13 @@ impl Candidate {
 
     /// Returns whether this request should race against another. One of them must write a table
     /// that the other uses, at least one must be selected, and both must have the same mocked time
-    /// and settings. Unless the scan is thorough, the race must also pass `is_worth_racing`.
+    /// and caches. Unless the scan is thorough, the race must also pass `is_worth_racing`.
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
         let ours = &self.usage;
         let theirs = &other.usage;
         (!ours.written.is_disjoint(&theirs.touched) || !theirs.written.is_disjoint(&ours.touched))
             && (self.is_selected() || other.is_selected())
-            && self.request.environment == other.request.environment
+            && self.request.clock_and_caches == other.request.clock_and_caches
             && (is_thorough || self.is_worth_racing(other))
     }
 
@@ -271,7 +297,7 @@ impl Pairs {
                     || old.candidate.request.environment != new.candidate.request.environment
                     || old
                         .rows
-                        .swap_to(&new.rows)
+                        .swap_to(&new.rows, |_| true)
                         .is_none_or(|swap| !swap.is_empty())
             });
             let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
@@ -364,26 +390,30 @@ impl Pairs {
             .rev()
             .filter(|other| other.candidate.may_race(second, is_thorough));
         let mut partners = Vec::from_iter(partners.filter_map(|other| {
-            let swap = other.rows.swap_to(&latest.rows)?;
+            let (start, swap) = other.start_with(latest)?;
             let is_copy =
                 other.identity == latest.identity && other.candidate.is_copy(second, &swap);
-            (!is_copy).then(|| (other.test.clone(), Arc::clone(&other.candidate), swap))
+            (!is_copy).then(|| {
+                (
+                    other.test.clone(),
+                    Arc::clone(&other.candidate),
+                    start,
+                    swap,
+                )
+            })
         }));
-        // A race that needs generated values to be translated is more likely to be skipped, so
-        // races without translation are planned first.
-        partners.sort_by_key(|(.., swap)| !swap.is_empty());
+        // The more two tests differ, the more likely their race is to be skipped. So such a race is
+        // planned last, and never takes the place of one between tests that differ less.
+        partners.sort_by_key(|(_, _, start, swap)| (*start, !swap.is_empty()));
         let mut specs = Vec::new();
-        for (other, first, swap) in &partners {
-            let start = if swap.is_empty() {
-                Start::Shared
-            } else {
-                Start::Swapped
-            };
+        for (other, first, start, swap) in partners {
+            let first = &*first;
             let routes = first.routes(second);
             let mut parts = [first.describe(second), second.describe(first)];
             parts.sort();
             let is_alike = |([a, b], earlier): &Kind| {
-                [Start::BeforeFirst, Start::Shared, start].contains(earlier)
+                *earlier != Start::BeforeSecond
+                    && *earlier <= start
                     && [a.min(b), a.max(b)] == parts.each_ref()
             };
             let planned = self.planned.get(&routes);
@@ -403,7 +433,7 @@ impl Pairs {
                 test,
                 requests: [first, second],
                 start,
-                swap: swap.clone(),
+                swap,
                 known_turns: vec![first.first_turn(0), second_turn],
                 is_tentative: true,
             };
@@ -442,7 +472,7 @@ impl Pairs {
         let (state, opponent) = match proposal.start {
             Start::BeforeFirst => (first.state_for(second, &swap)?, Opponent::SameTest),
             Start::BeforeSecond => (second.state_for(first, &swap)?, Opponent::SameTest),
-            Start::Shared | Start::Swapped => {
+            Start::Shared | Start::Swapped | Start::Similar => {
                 (second.state_for(first, &swap)?, Opponent::OtherTest)
             }
         };
@@ -515,7 +545,7 @@ impl Pairs {
         let count = pairs.count() + 1;
         let remark = format!(
             "Not raced: {} of routes that share data, such as `{a}` with `{b}`, because their tests \
-             start from different rows or settings, or too many other requests lie between them. \
+             start from different rows or times, or too many other requests lie between them. \
              To race a pair, send both requests in one test.",
             pluralize(count as u64, "pair")
         );

@@ -6,7 +6,7 @@
 //! loose equality only selects which races to try: each race also verifies that both requests
 //! behave as they did in their tests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
@@ -63,25 +63,38 @@ impl<'a> Insert<'a> {
 #[derive(Debug)]
 pub(super) struct Contents {
     state: Arc<State>,
-    /// A hash of the schema and of the values in the rows, apart from the possibly generated parts
-    /// in `words`.
+    /// The tables that have rows, by their names in lowercase.
+    tables: BTreeMap<String, TableContents>,
+}
+
+#[derive(Debug, Default)]
+struct TableContents {
+    /// A hash of the values in the rows, apart from the possibly generated parts in `words`.
     fingerprint: u64,
     /// The parts of the rows' strings that may have been generated at random, such as UUIDs and
     /// tokens.
     words: Vec<String>,
 }
 
+impl TableContents {
+    fn add(&mut self, hash: u64, words: Vec<String>) {
+        self.fingerprint = xxh3_64_with_seed(&hash.to_le_bytes(), self.fingerprint);
+        self.words.extend(words);
+    }
+}
+
 impl Contents {
     pub(super) fn of(state: &Arc<State>) -> Contents {
-        let mut hasher = Xxh3::new();
-        state.schema.hash(&mut hasher);
-        for table in &state.large {
-            table.fingerprint.hash(&mut hasher);
+        let mut tables: BTreeMap<String, TableContents> = BTreeMap::new();
+        for large in &state.large {
+            tables
+                .entry(large.name().to_lowercase())
+                .or_default()
+                .add(large.fingerprint, Vec::new());
         }
         let known = &state.vocabulary;
-        let mut words = Vec::new();
         for insert in Insert::all(state).filter(|insert| !known.ignores_table(&insert.table)) {
-            insert.table.hash(&mut hasher);
+            let table = tables.entry(insert.table.clone()).or_default();
             let columns = insert.columns();
             let is_ignored = |at: usize| {
                 let column = columns.get(at);
@@ -95,25 +108,33 @@ impl Contents {
             // MySQL returns rows in the order of their keys, which may be random.
             rows.sort_by_key(|(hash, _)| *hash);
             for (hash, row_words) in rows {
-                hash.hash(&mut hasher);
-                words.extend(row_words);
+                table.add(hash, row_words);
             }
         }
         Contents {
             state: Arc::clone(state),
-            fingerprint: hasher.finish(),
-            words,
+            tables,
         }
     }
 
     /// Returns the substitutions that turn the generated values in these contents, such as UUIDs,
     /// into those in `other`. The result is empty if the contents are equal, and `None` if they
-    /// differ in more than generated values.
-    pub(super) fn swap_to(&self, other: &Contents) -> Option<Swap> {
-        if self.fingerprint != other.fingerprint {
+    /// differ in more than generated values. Only the tables that `is_compared` accepts count.
+    pub(super) fn swap_to(
+        &self,
+        other: &Contents,
+        is_compared: impl Fn(&str) -> bool,
+    ) -> Option<Swap> {
+        let both =
+            [self, other].map(|each| each.tables.iter().filter(|(name, _)| is_compared(name)));
+        let [ours, theirs] = both
+            .clone()
+            .map(|tables| tables.map(|(name, table)| (name, table.fingerprint)));
+        if !ours.eq(theirs) || self.state.schema != other.state.schema {
             return None;
         }
-        let words = self.words.iter().zip(&other.words);
+        let [ours, theirs] = both.map(|tables| tables.flat_map(|(_, table)| &table.words));
+        let words = ours.zip(theirs);
         let words = words.map(|(ours, theirs)| [ours.as_str(), theirs.as_str()]);
         generated::swap(&words.collect(), |text| {
             self.state.contains(text) && other.state.contains(text)
@@ -204,8 +225,13 @@ mod tests {
         "019b76da-a800-7000-8000-000000000002",
     ];
 
-    fn fingerprint(state: &Arc<State>) -> u64 {
-        Contents::of(state).fingerprint
+    fn fingerprint(state: &Arc<State>) -> Vec<u64> {
+        Vec::from_iter(
+            Contents::of(state)
+                .tables
+                .values()
+                .map(|table| table.fingerprint),
+        )
     }
 
     /// Returns the substitutions between two versions of a table, each of which has one row for
@@ -217,7 +243,7 @@ mod tests {
                 "INSERT INTO note (owner) VALUES ('{rows}');"
             )))
         });
-        ours.swap_to(&theirs)
+        ours.swap_to(&theirs, |_| true)
     }
 
     #[test]

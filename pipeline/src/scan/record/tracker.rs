@@ -503,6 +503,7 @@ impl<'a> Tracker<'a> {
             caller: Default::default(),
             choices: Default::default(),
             environment: String::new(),
+            clock_and_caches: String::new(),
             redis_lock: None,
             functions: BTreeSet::new(),
             role: Role::default(),

@@ -477,6 +477,9 @@ class _Orm(Database):
             holder = holder.default_settings
         return [(name, text_of(value, ascii)) for name, value in found]
 
+    def caches(self) -> object:
+        return text_of(settings.CACHES, ascii)
+
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
         for each in connections.all():
             # Ask the open connection, since a service file or `OPTIONS` may override the address.

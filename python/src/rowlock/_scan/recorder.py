@@ -178,8 +178,16 @@ class Database:
     def overrides(self) -> object:
         """Returns the settings that the test has overridden, as plain data.
 
-        Two requests are raced together only if these are equal. Convert the test's objects with
+        A request with other settings may reach another limit. Convert the test's objects with
         `guard.text_of`, since their `repr` may raise an exception.
+        """
+        return None
+
+    def caches(self) -> object:
+        """Returns plain data that identifies the caches of the test.
+
+        Two requests are raced together only if it is equal. With separate caches, both would get a
+        lock that they share in production.
         """
         return None
 
@@ -294,7 +302,8 @@ class Request:
         hints: Data for the fork that replays the request, such as the templates that the request
             has loaded. The fork gets the final content as JSON, before `Database.prepare`, and so
             also learns what has happened after it was made. This class adds the imported modules.
-        environment: A digest of the mocked time and the overridden settings. Two requests are raced
+        environment: A digest of the mocked time, the caches and the overridden settings.
+        clock_and_caches: A digest of only the mocked time and the caches. Two requests are raced
             together only if it is equal.
         contents: The headers, the body and other data that may have secrets, which the report
             masks.
@@ -321,6 +330,7 @@ class Request:
         self.hints: dict[str, Any] = {}
         self.statements: list[str] = []
         self.environment = ""
+        self.clock_and_caches = ""
         self.contents = Contents()
         self.mock_calls: list[tuple[str, Any]] = []
         self.locks = locks.Locks()
@@ -494,7 +504,7 @@ class Request:
     def _find_database(self) -> None:
         if database := next((each for each in databases if each.vendor()), None):
             if session.is_noting:
-                self.environment = ascii(database.overrides())
+                self.environment = ascii([database.caches(), database.overrides()])
             else:
                 self.read_state(database)
         elif not any(each.defers(self) for each in databases):
@@ -525,7 +535,8 @@ class Request:
             if self.state is None:
                 self.hints["database"] = databases.index(database)
                 if not session.is_noting:
-                    self.environment = _digest([minute, database.overrides()])
+                    self.clock_and_caches = _digest([minute, database.caches()])
+                    self.environment = _digest([self.clock_and_caches, database.overrides()])
             target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
             message = {"type": "state", "database": vendor, **database.additions(target, self)}
             self.state = client.send({**message, "addresses": _addresses(database)}, answer)
@@ -590,6 +601,7 @@ class Request:
             "status": self.status,
             "statements": self.statements,
             "environment": self.environment,
+            "clock_and_caches": self.clock_and_caches,
             "contents": self.contents.message(),
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),

@@ -429,7 +429,7 @@ class _Adapter(Database):
         rows = self.query("SELECT sql FROM sqlite_master WHERE type = 'table'")
         return any(str(sql).split() == words for (sql,) in rows)
 
-    def overrides(self) -> object:
+    def caches(self) -> object:
         return self._caches.identity()
 
     def additions(self, target: str, request: Request) -> dict[str, str]:
