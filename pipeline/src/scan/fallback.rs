@@ -18,6 +18,9 @@ pub(super) enum Mismatch {
     Times,
     /// The server may have [rejected](super::adaptation) tables that were translated from SQLite.
     Schema,
+    /// The second request may need [rows](RaceSpec::later_rows) that its test has inserted after the
+    /// first request.
+    Rows,
 }
 
 impl Mismatch {
@@ -32,6 +35,7 @@ impl Mismatch {
             Coverage::Skipped(Other(_)) if report.cost.all_runs == 0 => {
                 &[Self::Times, Self::Schema]
             }
+            Coverage::Skipped(Departed(_) | Other(_)) => &[Self::Times, Self::Rows],
             Coverage::Skipped(reason) | Coverage::CutShort(reason) => match reason {
                 Denied { .. } | Departed(_) | Simulator(_) | Failed(_) | Other(_) => &[Self::Times],
                 _ => &[],
@@ -69,6 +73,7 @@ pub(super) fn try_databases<R, T>(
     adapt: impl FnOnce(&mut R, &RaceSpec, Adaptation) -> Result<Option<Adaptation>, Failure>,
     mut attempt: impl FnMut(&mut R, &RaceSpec) -> Result<(T, &'static [Mismatch]), Failure>,
 ) -> Result<Result<T, Reason>, Failure> {
+    let spec = &mut spec.clone();
     let mut adapt = spec.state.is_translated().then_some(adapt);
     let mut state = spec.state.shifted(TimeShift::of(spec));
     let mut untried = None;
@@ -86,16 +91,23 @@ pub(super) fn try_databases<R, T>(
             && let Some(next) = untried.get_or_insert_with(other_times).pop_front()
         {
             state = next;
-        } else if mismatches.contains(&Mismatch::Schema)
+            continue;
+        }
+        if mismatches.contains(&Mismatch::Schema)
             && let Some(adapt) = adapt.take()
-            && let Some(changed) = adapt(racer, spec, adaptation.unwrap_or_default())?
+            && let Some(changed) = adapt(racer, spec, adaptation.clone().unwrap_or_default())?
         {
             adaptation = Some(changed);
-            state = spec.state.shifted(TimeShift::of(spec));
-            untried = None;
+        } else if mismatches.contains(&Mismatch::Rows)
+            && let Some(script) = spec.later_rows.take()
+        {
+            spec.state = spec.state.with_changes(&script).into();
+            spec.race.basis.has_later_rows = true;
         } else {
             return Ok(Ok(result));
         }
+        state = spec.state.shifted(TimeShift::of(spec));
+        untried = None;
     }
 }
 
@@ -110,7 +122,7 @@ mod tests {
     use super::super::plan::tests::test;
     use super::super::queue::tests::{occurrence, report, spec};
     use super::super::shape::Vocabulary;
-    use super::Mismatch::{Schema, Times};
+    use super::Mismatch::{Rows, Schema, Times};
     use super::*;
 
     #[test]
@@ -123,10 +135,10 @@ mod tests {
         };
         for (coverage, runs, expected) in [
             (Skipped(Reason::Other(text())), 0, &[Times, Schema][..]),
-            (Skipped(Reason::Other(text())), 1, &[Times]),
+            (Skipped(Reason::Other(text())), 1, &[Times, Rows]),
             (CutShort(Reason::Other(text())), 0, &[Times]),
             (Skipped(denied), 0, &[Times]),
-            (Skipped(Reason::Departed(text())), 0, &[Times]),
+            (Skipped(Reason::Departed(text())), 0, &[Times, Rows]),
             (Skipped(Reason::Simulator(text())), 0, &[Times]),
             (CutShort(Reason::Failed(text())), 1, &[Times]),
             (CutShort(Reason::Unfinished(text())), 1, &[]),
@@ -230,5 +242,27 @@ mod tests {
         assert_eq!(tried("none", &[Schema]), "1");
         assert_eq!(tried("seat", &[Schema]), "1 obstacle");
         assert_eq!(attempts(Dialect::Postgres, &TIMES, "note", &[Schema]), "1");
+    }
+
+    #[test]
+    fn the_later_rows_of_a_test_are_added_only_if_the_race_fails_without_them() {
+        let mut pair = spec("pair");
+        pair.later_rows = Some("INSERT INTO seat VALUES (2);".to_owned());
+        for (mismatches, expected) in [(&[][..], &[false][..]), (&[Rows], &[false, true])] {
+            let mut log = Vec::new();
+            let result = try_databases(
+                &mut log,
+                &pair,
+                None,
+                |_, _, _| Ok(None),
+                |log, spec| {
+                    assert_eq!(spec.state.contains("(2)"), spec.race.basis.has_later_rows);
+                    log.push(spec.race.basis.has_later_rows);
+                    Ok(((), mismatches))
+                },
+            );
+            assert!(result.is_ok());
+            assert_eq!(log, expected);
+        }
     }
 }

@@ -165,8 +165,8 @@ pub(super) fn describe_race(
         routes,
         basis: Basis {
             opponent,
-            limit: None,
             is_call,
+            ..Basis::default()
         },
     }
 }
@@ -310,6 +310,7 @@ impl<'a> Planner<'a> {
             requests: vec![Arc::clone(request)],
             state: Arc::clone(&replay.state),
             known_turns: vec![candidate.first_turn(0)],
+            later_rows: None,
             is_tentative: false,
             swap: Swap::default(),
         })?;
@@ -798,6 +799,20 @@ pub(super) mod tests {
                 [other.clone(), other, equal].map(has_pair),
                 [true, false, true]
             );
+        }
+    }
+
+    #[test]
+    fn a_pair_may_get_the_rows_that_its_test_adds_but_not_those_of_a_request() {
+        let options = ScanOptions::default();
+        for (between, expected) in [("SELECT 1", 1), ("INSERT INTO note VALUES (1)", 0)] {
+            let test = test(&[
+                ("POST", "/a", BUY),
+                ("POST", "/b", between),
+                ("POST", "/a", BUY),
+            ]);
+            let specs = Planner::new(&options).plan(test).into_iter();
+            assert_eq!(specs.filter_map(|spec| spec.later_rows).count(), expected);
         }
     }
 }

@@ -39,6 +39,9 @@ pub(crate) struct RaceSpec {
     pub(crate) requests: Vec<Arc<Captured>>,
     /// The initial database.
     pub(crate) state: Arc<State>,
+    /// A script that adds the rows which the test itself has inserted between the two requests. It is
+    /// used only if the requests cannot run without them.
+    pub(crate) later_rows: Option<String>,
     /// How the requests behaved in their tests, such as their statuses and writes. When they run
     /// one after another from `state`, they must behave the same, or else the race is skipped.
     pub(crate) known_turns: Vec<KnownTurn>,

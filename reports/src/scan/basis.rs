@@ -20,6 +20,8 @@ pub struct Basis {
     /// number of earlier requests whose changes the scan has added to the rows of the test to get
     /// there. For a quota of five keys and a test that has none, it is 4.
     pub limit: Option<u64>,
+    /// Whether the initial rows include those that the test has inserted only after the first request.
+    pub has_later_rows: bool,
     /// For each of the two requests, whether it is really a task, a command or a function that its
     /// test has called directly, and so has no HTTP status.
     pub is_call: [bool; 2],
@@ -162,6 +164,12 @@ impl Basis {
                 "At a limit of the application, such as a quota: after {earlier}, two more \
                  {outcome}. To reach the limit, the scan changed the test's data as {earlier} \
                  would."
+            ));
+        }
+        if self.has_later_rows {
+            sentences.push(format!(
+                "The test creates rows between the two {noun}s. The scan assumes that those rows \
+                 can also exist before the first {noun}."
             ));
         }
         match &self.opponent {

@@ -358,7 +358,10 @@ impl Pairs {
                 // the test itself often creates the rows that the second one gets.
                 is_tentative: distance > 0 || may_depend || second.request.is_call(),
             };
-            specs.extend(self.admit(from_first, limit));
+            if let Some(mut spec) = self.admit(from_first, limit) {
+                spec.later_rows = self.rows_between(first, second);
+                specs.push(spec);
+            }
             let has_one_state = matches!((&first.request.replay, &second.request.replay),
                 (Ok(earlier), Ok(later)) if earlier.state.is_same(&later.state));
             // The pair also races from the rows before the second request, in which the first
@@ -378,6 +381,28 @@ impl Pairs {
             }
         }
         specs
+    }
+
+    /// Returns a script that adds the rows which the current test has inserted between two of its
+    /// requests, as when it creates each order just before it pays that order.
+    ///
+    /// The tables into which a request has inserted since are left out. Without that request's other
+    /// writes, its rows would form a state that the application cannot reach.
+    fn rows_between(&self, first: &Arc<Candidate>, second: &Candidate) -> Option<String> {
+        let before = &first.request.replay.as_ref().ok()?.state;
+        let after = &second.request.replay.as_ref().ok()?.state;
+        let start = self
+            .current
+            .iter()
+            .position(|each| Arc::ptr_eq(each, first))?;
+        start::missing_rows(before, after, &Swap::default(), |table| {
+            let mut requests = self.current[start..]
+                .iter()
+                .map(Arc::as_ref)
+                .chain([second]);
+            !before.vocabulary.ignores_table(table)
+                && !requests.any(|each| each.usage.inserts_into(table))
+        })
     }
 
     /// Returns the races of a request with those of earlier tests.
@@ -481,6 +506,7 @@ impl Pairs {
             race: race(&proposal.test, &requests, opponent, &identity),
             requests: requests.map(Arc::clone).to_vec(),
             state,
+            later_rows: None,
             known_turns: proposal.known_turns,
             is_tentative: proposal.is_tentative,
             swap,

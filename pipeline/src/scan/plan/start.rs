@@ -172,12 +172,25 @@ pub(super) fn with_sessions(
     swap: &Swap,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Arc<State> {
-    if base.fingerprint == other.fingerprint || base.schema != other.schema {
-        return Arc::clone(base);
+    let is_wanted = |table: &str| base.vocabulary.ignores_table(table) && is_wanted(table);
+    match missing_rows(base, other, swap, is_wanted) {
+        Some(script) => Arc::new(base.with_changes(&script)),
+        None => Arc::clone(base),
     }
-    let is_wanted = |insert: &Insert<'_>| {
-        base.vocabulary.ignores_table(&insert.table) && is_wanted(&insert.table)
-    };
+}
+
+/// Returns a script that adds to `base` the rows that only `other` has, or `None` if there are no
+/// such rows. The arguments are as for [`with_sessions`], but the tables need not be ignored ones.
+pub(super) fn missing_rows(
+    base: &State,
+    other: &State,
+    swap: &Swap,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Option<String> {
+    if base.fingerprint == other.fingerprint || base.schema != other.schema {
+        return None;
+    }
+    let is_wanted = |insert: &Insert<'_>| is_wanted(&insert.table);
     let mut present = BTreeSet::new();
     for insert in Insert::all(base).filter(is_wanted) {
         let rows = insert.rows().into_iter();
@@ -196,13 +209,7 @@ pub(super) fn with_sessions(
             }
         }
     }
-    if added.is_empty() {
-        return Arc::clone(base);
-    }
-    let mut state = State::clone(base);
-    state.fingerprint = xxh3_64_with_seed(added.as_bytes(), base.fingerprint);
-    state.rows += &added;
-    Arc::new(state)
+    (!added.is_empty()).then_some(added)
 }
 
 #[cfg(test)]
@@ -326,7 +333,7 @@ mod tests {
         let other = rows(2, 2, "('a'),\n('b')");
         let added = "INSERT INTO \"session\" (\"key\") VALUES ('b') ON CONFLICT DO NOTHING;\n";
         let both = with_sessions(&base, &other, &Swap::default(), |_| true);
-        assert_eq!(both.rows, base.rows.clone() + added);
+        assert_eq!(both.rows, format!("{}\n{added}", base.rows));
         assert_eq!(
             with_sessions(&base, &other, &Swap::default(), |_| false).rows,
             base.rows
