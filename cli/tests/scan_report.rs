@@ -231,17 +231,17 @@ fn findings_are_grouped_by_line_and_ranked() {
            this fails the scan with exit code 6, unless you pass --fail-on violated.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        Skipped: 1 of 6 races
-          1 race: it hangs
-            advice: to exclude the route, use --exclude
-        Cut short: 1 of 6 races
-          1 race: the time limit of the scan was reached
-            advice: raise --max-time, or divide the scan with --shard
-          --verbose lists these races.
-
         1 bank.py:13          check-then-update  account differs (involves 2 routes)
         2 DELETE /cards/{id}  answer             card differs
         3 bank.py:4           check-then-update  users differs
+
+        Skipped: 1 request
+          1 request: it hangs
+            advice: to exclude the route, use --exclude
+        Cut short: 1 request
+          1 request: the time limit of the scan was reached
+            advice: raise --max-time, or divide the scan with --shard
+          --verbose lists these races.
 
         Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         3 errors. Details: rowlock show N. Accept: rowlock accept [N...]
@@ -655,15 +655,16 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
-        Skipped: 2 of 2 races with a direct call
-          2 races: an argument is a model object
+
+        Skipped: 2 direct calls
+          2 direct calls: an argument is a model object
             advice: to exclude the route, use --exclude
           --verbose lists these races.
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs of different requests.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 3 races. Not raced: 3 requests with the route and tables of an earlier
-          one (--thorough races those too).
+          Skipped or cut short: 2 direct calls. Not raced: 3 requests with the route and tables of an
+          earlier one (--thorough races those too).
     "#]].assert_eq(&render(&findings, false));
 }
 
@@ -777,21 +778,22 @@ fn a_pass_states_its_bound_and_its_gaps() {
 
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
-        Skipped: 1 of 6 races
-          1 race: it hangs
-            POST /upload (test_bank.py::test_it)
-            advice: to exclude the route, use --exclude
-        Cut short: 1 of 6 races
-          1 race: the time limit of the scan was reached
-            POST /import (test_bank.py::test_it)
-            advice: raise --max-time, or divide the scan with --shard
         Baseline: 1 line matched no finding of this scan. You can delete a line if its race has been fixed,
           and was not merely skipped or excluded.
 
+        Skipped: 1 request
+          1 request: it hangs
+            POST /upload (test_bank.py::test_it)
+            advice: to exclude the route, use --exclude
+        Cut short: 1 request
+          1 request: the time limit of the scan was reached
+            POST /import (test_bank.py::test_it)
+            advice: raise --max-time, or divide the scan with --shard
+
         Raced 4 of 5 requests that write (1 cut short), and 1 pair of different requests.
         0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
-          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Not raced: 3
-          requests with the route and tables of an earlier one (--thorough races those too).
+          a time, one of which is interrupted once. Skipped or cut short: 2 requests. Not raced: 3 requests
+          with the route and tables of an earlier one (--thorough races those too).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -847,8 +849,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         (
             unreached,
             false,
-            "Not reached: 5 tests, because the time limit of the scan was reached\n    \
-             missing: 2 races of a request against a copy of itself",
+            "Not reached: 5 tests, because the time limit of the scan was reached",
         ),
         (large_change, false, "the time ran out"),
         (skipped_change, false, "every request was skipped"),
@@ -923,10 +924,38 @@ fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
     let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     for part in [
-        "missing: only additional races, such as pairs of different requests or calls advice: raise",
+        "not counted: their additional races, such as pairs of different requests or calls advice: raise",
         "Not raced: 3 requests or calls with the route and tables of an earlier one",
     ] {
         assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn the_terminal_and_the_page_count_the_same_requests_and_calls() {
+    let skipped =
+        |routes: &[&str]| RaceReport::skipped(race(routes, Vec::new()).race, Reason::OutOfTime);
+    let mut call = skipped(&["call c"]);
+    call.race.basis.is_call = [true, true];
+    let scan = ScanReport {
+        unreached_tests: Some((2, Reason::OutOfTime)),
+        ..scan_of(vec![
+            skipped(&["POST /a"]),
+            race(&["POST /a"], Vec::new()),
+            skipped(&["POST /b"]),
+            skipped(&["POST /a", "POST /b"]),
+            call,
+        ])
+    };
+    let findings = Findings::new(&scan, &Policy::default());
+    let page = html::render(&formats::page(&findings));
+    for text in [render(&findings, false), render(&findings, true), page] {
+        for count in [
+            "Raced 1 of 2 requests that write, 0 of 1 direct call",
+            "Skipped: 1 request, 1 direct call and 2 additional races",
+        ] {
+            assert!(text.contains(count), "{text}");
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
+use super::account::{Account, Unit};
 use super::{
     AbsentLock, Coverage, FindingKey, FindingKind, Occurrence, Opponent, Race, RaceReport, Reason,
     ScanReport, causes,
@@ -476,24 +477,19 @@ impl<'a> Findings<'a> {
     /// Returns how many distinct requests were raced against themselves, and how many should have
     /// been.
     pub(super) fn raced_requests(&self) -> (usize, usize) {
-        self.repeated(false)
+        self.repeated(Unit::Request)
     }
 
     /// Returns how many distinct direct calls of functions were raced against themselves, and how
     /// many should have been.
     pub(super) fn raced_calls(&self) -> (usize, usize) {
-        self.repeated(true)
+        self.repeated(Unit::Call)
     }
 
-    fn repeated(&self, is_call: bool) -> (usize, usize) {
-        let distinct = |races: &mut dyn Iterator<Item = &RaceReport>| {
-            let copies = races.filter(|race| race.race.repeats(is_call));
-            BTreeSet::from_iter(copies.map(|race| race.race.identity)).len()
-        };
-        (
-            distinct(&mut self.raced()),
-            distinct(&mut self.scan.races.iter()),
-        )
+    fn repeated(&self, unit: Unit) -> (usize, usize) {
+        let account = Account::of(self.scan);
+        let all = account.count(unit);
+        (all - account.with(skip).count(unit), all)
     }
 
     /// Returns whether more than half of the requests were never raced against themselves. Direct

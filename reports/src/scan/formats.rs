@@ -333,6 +333,7 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
 /// Returns the HTML report, which has a case for each new finding.
 pub fn page(findings: &Findings<'_>) -> html::Report {
     let mut counts = vec![text::raced(findings)];
+    counts.extend(text::gaps(findings, true));
     counts.extend(text::counts(findings, true));
     counts.extend(text::log_hints(findings));
     html::Report {

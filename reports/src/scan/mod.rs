@@ -6,6 +6,7 @@
 //! one race is an [`Occurrence`], and the occurrences that point at the same source line are
 //! reported together as a [`Finding`].
 
+mod account;
 mod answers;
 mod basis;
 mod calls;
@@ -152,13 +153,6 @@ pub struct Race {
 }
 
 impl Race {
-    /// Returns whether this race runs a request against an exact copy of itself, starting from the
-    /// rows that it had in its test. `is_call` selects whether that must be a direct call of a
-    /// function or an HTTP request.
-    fn repeats(&self, is_call: bool) -> bool {
-        self.routes.len() == 1 && self.basis.is_repetition() && self.basis.has_call() == is_call
-    }
-
     /// Returns what the user can do about the `reason` for which this race was skipped or cut
     /// short. This is [`Reason::advice`], except for more specific advice for two requests of one
     /// test.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anstyle::Style;
 
+use super::account::{Account, Unit};
 use super::describe::{self, some_of, titled_list};
 use super::findings::{cut, skip};
 use super::{Finding, Findings, Level, Occurrence, RaceReport, Reason, ScanReport};
@@ -23,7 +24,7 @@ const ERRORS_SHOWN: usize = 3;
 const ERRORS_IN_A_LOG: usize = 3;
 /// The most reasons that are listed for skipped races, and for those cut short, unless the mode is
 /// verbose.
-const REASONS_SHOWN: usize = 8;
+const REASONS_SHOWN: usize = 3;
 
 const CHECK_TRAFFIC: &str =
     "Check the credentials that the requests carry, and the rows that they need";
@@ -61,9 +62,9 @@ pub fn notice(race: &RaceReport, occurrence: &Occurrence) -> String {
     format!("Found: {}", Vec::from_iter(columns).join("  "))
 }
 
-/// Renders the end of the report: what the scan has not covered, a list with one line for each new
-/// finding, and the verdict. The list is near the end, because that part stays visible in a
-/// terminal. Each line ends with a newline.
+/// Renders the end of the report: remarks on the scan, a list with one line for each new finding, a
+/// short list of what was skipped, and the verdict. The findings are near the end, because that part
+/// stays visible in a terminal. Each line ends with a newline.
 pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let line = |text: String| paragraph(&text, Style::new(), options) + "\n";
     let style = findings.status().style(&options.palette);
@@ -75,6 +76,10 @@ pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
             .map(line)
             .collect(),
         index(&findings.new, options) + &String::from_iter(log_hints(findings).map(line)),
+        gaps(findings, options.verbose)
+            .into_iter()
+            .map(line)
+            .collect(),
         String::from_iter(has_races.then(|| line(raced(findings))))
             + &paragraph(&verdict(findings), style, options)
             + "\n",
@@ -159,9 +164,8 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
     };
     let is_shard = findings.scan.is_shard;
     let shard = if is_shard { " in this shard" } else { "" };
-    let is_cut_copy = |race: &&RaceReport| race.race.repeats(false) && cut(race).is_some();
-    let cut_copies = findings.raced().filter(is_cut_copy);
-    let cut_short = match BTreeSet::from_iter(cut_copies.map(|race| race.race.identity)).len() {
+    let unfinished = Account::of(findings.scan).with(cut);
+    let cut_short = |unit| match unfinished.count(unit) {
         0 => String::new(),
         count => format!(" ({} cut short)", number(count)),
     };
@@ -169,13 +173,12 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
     let mut parts = Vec::new();
     if all > 0 || calls == 0 {
         let [raced, all] = [raced, all].map(number);
-        parts.push(format!("{raced} of {all} {requests}"));
+        parts.push(format!("{raced} of {all} {requests}{shard}") + &cut_short(Unit::Request));
     }
     if calls > 0 {
         let calls = pluralize(calls as u64, "direct call");
-        parts.push(format!("{} of {calls}", number(raced_calls)));
+        parts.push(format!("{} of {calls}{shard}", number(raced_calls)) + &cut_short(Unit::Call));
     }
-    parts[0] += &format!("{shard}{cut_short}");
     let bases = || findings.raced().map(|race| &race.race.basis);
     let made = [
         (
@@ -223,7 +226,7 @@ fn cost(scan: &ScanReport) -> String {
     line
 }
 
-/// Returns the lines that count what was recorded, and what was not raced. Details are indented.
+/// Returns the lines that count what was recorded, and the notes of the scan. Details are indented.
 pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
     let mut lines = Vec::new();
@@ -258,22 +261,6 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         ));
         lines.push("    advice: add a test in which such a request succeeds".to_owned());
     }
-    lines.extend(unreached(scan));
-    let mut all = Vec::from_iter(&scan.races);
-    all.retain(|race| is_verbose || !is_unreached(scan, race));
-    let (calls, requests): (Vec<_>, Vec<_>) =
-        all.iter().partition(|race| race.race.basis.has_call());
-    let list = |title, races, reason| reasons(title, races, reason, scan.option_prefix, is_verbose);
-    let mut gaps = list(("Skipped", ""), &requests, skip);
-    gaps.extend(list(("Skipped", " with a direct call"), &calls, skip));
-    gaps.extend(list(("Cut short", ""), &all, cut));
-    if !is_verbose && !gaps.is_empty() {
-        gaps.push(format!(
-            "  --{}verbose lists these races.",
-            scan.option_prefix
-        ));
-    }
-    lines.extend(gaps);
     lines.extend(scan.notes.iter().cloned());
     if let Some(change) = &scan.change {
         lines.extend(change.lines(scan.option_prefix, is_verbose));
@@ -302,102 +289,91 @@ fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
     titled_list(&title, &routes, is_verbose)
 }
 
-/// Returns whether this is the race of a request against a copy of itself, and was skipped for the
-/// same reason for which some tests were not reached, such as the time limit. The summary counts
-/// such races under "Not reached" instead of "Skipped".
-fn is_unreached(scan: &ScanReport, race: &RaceReport) -> bool {
-    let mut reasons = scan.unreached_tests.iter().map(|(_, reason)| reason);
-    race.race.basis.is_repetition() && reasons.any(|reason| skip(race) == Some(reason))
+/// Returns the lines on the races that were skipped or cut short, and on the tests that were not
+/// reached. Details are indented. `is_verbose` adds details, but changes no count.
+pub(super) fn gaps(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
+    let scan = findings.scan;
+    let mut lines = reasons(findings, "Skipped", skip, is_verbose);
+    lines.extend(reasons(findings, "Cut short", cut, is_verbose));
+    if !is_verbose && !lines.is_empty() {
+        lines.push(format!(
+            "  --{}verbose lists these races.",
+            scan.option_prefix
+        ));
+    }
+    if let Some((tests, reason)) = &scan.unreached_tests {
+        let tests = pluralize(*tests as u64, "test");
+        lines.extend([
+            format!("Not reached: {tests}, because {}", reason.as_str()),
+            format!(
+                "    not counted: their additional races, such as pairs of different {}",
+                noun(scan, false)
+            ),
+            format!("    advice: {}", reason.advice(scan.option_prefix)),
+        ]);
+    }
+    lines
 }
 
-/// Returns the lines that count the tests which the scan could not race completely, and say why,
-/// which races are missing as a result, and what to do. There are none if all tests were reached.
-fn unreached(scan: &ScanReport) -> Vec<String> {
-    let Some((tests, reason)) = &scan.unreached_tests else {
-        return Vec::new();
-    };
-    let requests = scan
-        .races
-        .iter()
-        .filter(|race| is_unreached(scan, race))
-        .count();
-    let others = format!(
-        "additional races, such as pairs of different {}",
-        noun(scan, false)
-    );
-    let missing = match requests {
-        0 => format!("only {others}"),
-        count => format!(
-            "{} of a {} against a copy of itself, and any {others}",
-            pluralize(count as u64, "race"),
-            noun(scan, true)
-        ),
-    };
-    vec![
-        format!(
-            "Not reached: {}, because {}",
-            pluralize(*tests as u64, "test"),
-            reason.as_str()
-        ),
-        format!("    missing: {missing}"),
-        format!("    advice: {}", reason.advice(scan.option_prefix)),
-    ]
-}
-
-/// Returns the section of the summary on skipped or on unfinished races. Its heading has the form
-/// `Skipped: 2 of 6 races`, followed by `qualifier`. It counts the `races` for which `reason`
-/// returns a reason. Below it are the reasons, the most frequent first, with their advice.
+/// Returns the section of the summary on the races for which `reason` returns a reason. Its heading
+/// has the form `Skipped: 1 request and 2 additional races`. Below it are the reasons with their
+/// advice. Those that keep the scan from passing come first, and then the most frequent.
 fn reasons(
-    (title, qualifier): (&str, &str),
-    races: &[&RaceReport],
+    findings: &Findings<'_>,
+    title: &str,
     reason: fn(&RaceReport) -> Option<&Reason>,
-    option_prefix: &str,
     is_verbose: bool,
 ) -> Vec<String> {
-    let advice =
-        |(reason, races): &(&Reason, Vec<&RaceReport>)| races[0].race.advice(reason, option_prefix);
-    let mut groups: BTreeMap<&Reason, Vec<&RaceReport>> = BTreeMap::new();
-    for (reason, race) in races.iter().filter_map(|race| Some((reason(race)?, race))) {
-        groups.entry(reason).or_default().push(race);
-    }
-    let total: usize = groups.values().map(Vec::len).sum();
-    if total == 0 {
+    let account = Account::of(findings.scan).with(reason);
+    let mut groups = Vec::from_iter(account.by(reason));
+    if groups.is_empty() {
         return Vec::new();
     }
-    let mut groups = Vec::from_iter(groups);
-    groups.sort_by_key(|(_, races)| Reverse(races.len()));
-    let total = number(total);
-    let all = pluralize(races.len() as u64, "race");
-    let mut lines = vec![format!("{title}: {total} of {all}{qualifier}")];
+    groups.sort_by_key(|(reason, group)| {
+        let is_decisive = matches!(reason, Reason::Machine { .. })
+            || group
+                .races()
+                .any(|report| findings.is_required(&report.race));
+        Reverse((
+            is_decisive,
+            group.count(Unit::Request),
+            group.races().count(),
+        ))
+    });
+    let mut lines = vec![format!("{title}: {}", account.words())];
     let shown = if is_verbose {
         groups.len()
     } else {
         REASONS_SHOWN
     };
     let rest = groups.split_off(shown.min(groups.len()));
+    let advice = |(reason, group): &(&Reason, Account<'_>)| {
+        let first = group.races().next();
+        first.map(|report| report.race.advice(reason, findings.scan.option_prefix))
+    };
     // Reasons that have the same advice are listed together, and that advice is printed once after
     // them.
     let order = Vec::from_iter(groups.iter().map(advice));
     groups.sort_by_key(|group| order.iter().position(|other| *other == advice(group)));
     for alike in groups.chunk_by(|a, b| advice(a) == advice(b)) {
-        for (reason, races) in alike {
+        for (reason, group) in alike {
             // The further lines of a reason quote the output of the application.
             let mut reason = reason.as_str().lines();
             let first = reason.next().unwrap_or_default();
-            let count = pluralize(races.len() as u64, "race");
-            lines.push(format!("  {count}: {first}"));
+            lines.push(format!("  {}: {first}", group.words()));
             if is_verbose {
                 lines.extend(reason.map(|line| format!("      {line}")));
-                let name = |r: &&RaceReport| format!("    {} ({})", r.race.name(), r.race.test);
-                lines.extend(races.iter().map(name));
+                let name = |r: &RaceReport| format!("    {} ({})", r.race.name(), r.race.test);
+                lines.extend(group.races().map(name));
             }
         }
-        lines.push(format!("    advice: {}", advice(&alike[0])));
+        lines.extend(advice(&alike[0]).map(|advice| format!("    advice: {advice}")));
     }
-    let rest: usize = rest.iter().map(|(_, races)| races.len()).sum();
-    if rest > 0 {
-        let count = pluralize(rest as u64, "race");
-        lines.push(format!("  {count}: other reasons"));
+    if !rest.is_empty() {
+        lines.push(format!(
+            "  and {}",
+            pluralize(rest.len() as u64, "more reason")
+        ));
     }
     lines
 }
@@ -515,15 +491,12 @@ fn bound(findings: &Findings<'_>) -> String {
             some_of(routes, false)
         ),
     };
-    let races = &findings.scan.races;
-    let gaps = races.iter().filter_map(|race| skip(race).or(cut(race)));
-    let gaps = match gaps.count() {
-        0 => String::new(),
-        count => format!(
-            " Skipped or cut short: {} of {}.",
-            number(count),
-            pluralize(races.len() as u64, "race")
-        ),
+    let gaps = match Account::of(findings.scan)
+        .with(|race| skip(race).or(cut(race)))
+        .words()
+    {
+        words if words.is_empty() => words,
+        words => format!(" Skipped or cut short: {words}."),
     };
     let mut unraced = Vec::new();
     if let count @ 1.. = findings.scan.alike {
