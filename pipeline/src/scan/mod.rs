@@ -16,195 +16,139 @@
 //!   a *limit* of the application, such as a quota, or one against a *rival*, which is a copy of
 //!   the request with other values, as from a second user.
 //! - The *base* of a pull request is the commit at which it has branched off.
+//!
+//! The submodules form layers, each of which imports only earlier ones: `options`, `rows`,
+//! `request`, `plan`, `race`, `suite`, `workers`, `passes` and `pull_request`.
 
-mod adaptation;
-mod caller;
-mod capture;
-mod changes;
-mod diff;
-mod dump;
-mod extensions;
-mod fallback;
-mod generated;
-mod limit;
-mod notes;
+mod options;
 mod passes;
 mod plan;
-mod probe;
-mod protocol;
 mod pull_request;
-mod queue;
 mod race;
-mod record;
-mod results;
-mod rival;
-mod row_security;
-mod selection;
-mod session;
-mod shape;
-mod spec;
-mod state;
+mod request;
+mod rows;
 mod suite;
-mod tables;
-mod time_shift;
-mod warm;
 mod workers;
 
+use std::os::unix::process::parent_id;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use rowlock_program::Denial;
-use rowlock_reports::scan::{Occurrence, RaceReport, Reason};
+use rowlock_reports::scan::ScanReport;
 
-pub use protocol::capture;
-pub use record::{Traffic, record};
+use self::options::Protection;
+pub use self::options::{RecordingStage, ScanObserver, ScanOptions, ScanProgress, program};
+use self::passes::{Agenda, Raced, Scanner};
+use self::plan::selection::Selection;
+use self::rows::state::States;
+use self::suite::diff::Change;
+pub use self::suite::record::Traffic;
+use self::suite::{Suite, Version};
+use crate::run::Failure;
 
-use self::diff::Change;
-use crate::Dialect;
-use crate::run::{CheckOptions, Failure, Services};
-use crate::shard::Shard;
-
-/// The options of a scan.
-#[derive(Clone, Default)]
-pub struct ScanOptions {
-    /// The options that a scan shares with `rowlock check`. The time limit is the budget of all
-    /// races together, and `jobs` defaults to the number of cores.
-    pub check: CheckOptions,
-    /// The database to race on. By default, it is that of the tests, or PostgreSQL if they use
-    /// SQLite.
-    pub database: Option<Dialect>,
-    /// Whether to race on the simulator even if a server is installed.
-    pub is_simulated: bool,
-    /// The tables and columns that are not compared, each as `TABLE` or `TABLE.COLUMN`.
-    pub ignore: Vec<String>,
-    /// The requests that are not raced. A pattern is a route or a path, optionally after a method
-    /// and a space, in which `*` stands for any characters.
-    pub excluded_routes: Vec<String>,
-    /// If this is not empty, only the requests that match one of these patterns are raced. The
-    /// patterns have the same form as those in `excluded_routes`.
-    pub only: Vec<String>,
-    /// The services that the application may connect to.
-    pub services: Services,
-    /// The part of the races to run, if the scan is divided among several machines with `--shard`.
-    pub shard: Option<Shard>,
-    /// Whether `--thorough` is set. Every request that writes is then raced, even if it is similar
-    /// to an earlier one, and requests that only read are raced against those that write.
-    pub is_thorough: bool,
-    /// A reference of Git, such as `origin/main`. If it is set, only the requests that the changes
-    /// since its merge base affect are raced, and only the races that this base does not have are
-    /// reported.
-    pub since: Option<String>,
+/// Races the requests that the plugin of a test runner reports on a Unix socket, which this
+/// creates. The test runner must be the parent of this process. Its death interrupts the scan.
+///
+/// # Errors
+/// Fails if a service is a database server, if the base of a change is unknown, if the socket
+/// cannot be created, if the plugin violates the protocol, or if no race can run.
+pub fn capture(
+    socket: &Path,
+    options: &ScanOptions,
+    observer: &dyn ScanObserver,
+) -> Result<ScanReport, Failure> {
+    let parent = parent_id();
+    // The test runner waits until the socket exists. These checks come before that, so that an
+    // error stops it before its first test.
+    let protection = &Protection::begin(options)?;
+    let change = read_change(options)?;
+    let change = change.as_ref();
+    suite::protocol::with_suite(socket, parent, protection, change, |suite| {
+        scan(suite, options, observer, protection, change)
+    })
 }
 
-impl ScanOptions {
-    /// Returns the time budget of the races, if there is one.
-    fn budget(&self) -> Option<Duration> {
-        let budget = Duration::from_millis(self.check.explore.limits.time_ms);
-        (!budget.is_zero()).then_some(budget)
-    }
-
-    /// Asks Git for the files that have changed since the merge base with the reference in
-    /// `--since`. Returns `None` without that option.
-    fn change(&self) -> Result<Option<Change>, Failure> {
-        let read = |reference| Change::since(reference, Path::new("."));
-        self.since.as_deref().map(read).transpose()
-    }
-
-    /// Returns the tables and columns whose differences are not reported. Besides those that the
-    /// user has named, these are the table in which Rowlock stores the application's cache, and
-    /// every column named `last_login`. Each entry ends with `?`, which means that it is no error
-    /// if it matches nothing.
-    fn all_ignored(&self) -> Vec<String> {
-        let named = self.ignore.iter().map(String::as_str);
-        let all = named.chain([rowlock_oracle::CACHE_TABLE, "*.last_login"]);
-        all.map(|name| format!("{name}?")).collect()
-    }
+/// Runs an application and its traffic on a temporary server, and then races the requests.
+///
+/// # Errors
+/// Fails if the database server or the application does not start, if the setup fails, if no
+/// request arrives, if a service is a database server, or if the application uses only SQLite. A
+/// failure of the traffic command is otherwise part of the report.
+pub fn record(
+    traffic: &Traffic,
+    options: &ScanOptions,
+    observer: &dyn ScanObserver,
+) -> Result<ScanReport, Failure> {
+    let protection = &Protection::begin(options)?;
+    protection.add_databases(std::env::var("DATABASE_URL").ok().as_slice())?;
+    let change = read_change(options)?;
+    let change = change.as_ref();
+    suite::record::with_suite(traffic, options, observer, change, |suite| {
+        scan(suite, options, observer, protection, change)
+    })
 }
 
-impl std::fmt::Debug for ScanOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ScanOptions").finish_non_exhaustive()
-    }
+/// Asks Git for the files that have changed since the merge base with the reference in
+/// `--since`. Returns `None` without that option.
+fn read_change(options: &ScanOptions) -> Result<Option<Change>, Failure> {
+    let read = |reference| Change::since(reference, Path::new("."));
+    options.since.as_deref().map(read).transpose()
 }
 
-/// How far a scan has come. A search for further races, as at a limit such as a quota, counts as a
-/// race here, so these numbers can be higher than those of the report.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScanProgress {
-    /// The number of races that are over.
-    pub done: usize,
-    /// The number of unfinished races that have had a brief first search of the most promising
-    /// orders, and are waiting for their full search. This happens only under a time budget.
-    pub begun: usize,
-    /// The number of races that have been planned. It grows while the tests run.
-    pub planned: usize,
-    /// The number of tests that are still to come in the current run of the test suite. Each may
-    /// add races.
-    pub tests_left: usize,
-    /// An estimate of the time that the remaining races need, regardless of the time limit. It is
-    /// `None` while there is not enough data for one.
-    pub estimate: Option<Duration>,
-    /// The time that is left until the scan reaches its time limit, if it has one.
-    pub budget_left: Option<Duration>,
+/// Scans the whole suite, or with `change` only the requests that a pull request affects.
+///
+/// # Errors
+/// Fails if the tests cannot be run, if a service that the user has allowed or ignored is a
+/// database server, or if no race can run.
+fn scan(
+    suite: &mut dyn Suite,
+    options: &ScanOptions,
+    observer: &dyn ScanObserver,
+    protection: &Protection,
+    change: Option<&Change>,
+) -> Result<ScanReport, Failure> {
+    let scanner = &mut Scanner {
+        suite,
+        options,
+        observer,
+        protection,
+    };
+    let states = &States::new(options);
+    let head = Version { base: None, states };
+    let noted = scanner.note(head, None);
+    observer.recorded();
+    let (notes, mut remarks) = noted?;
+    let Raced {
+        mut report,
+        progress,
+        ..
+    } = match change {
+        Some(change) => pull_request::scan(scanner, change, head, &notes)?,
+        None => {
+            let selection = &Selection::all(&notes);
+            let agenda = Agenda {
+                selection,
+                tests: selection.all_tests(),
+                options,
+                only: None,
+                is_same_code: true,
+            };
+            scanner.race(head, &agenda)?
+        }
+    };
+    notes.count(&mut report);
+    report.problem = remarks.problem.take().or(report.problem);
+    remarks.add_to(&mut report);
+    let has_all_rows = scanner.read_indexed_tables(head, &notes, &report, progress)?;
+    states.log().withdraw_indexes(&mut report, has_all_rows);
+    let unknown = states.unknown(&options.ignore).into_iter();
+    let unknown = unknown.map(|name| {
+        format!("Not ignored: `{name}` matches no table or column; check its spelling")
+    });
+    report
+        .notes
+        .extend(unknown.chain(states.note_on_hidden_rows()));
+    Ok(report)
 }
 
-/// What `rowlock scan --server` is doing before its races begin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordingStage {
-    /// The scan starts the database server and runs the setup.
-    Setup,
-    /// The scan waits until the application listens on its port.
-    ServerStart,
-    /// The scan runs the user's command that sends the requests, and records them.
-    Traffic {
-        /// The number of requests that have been recorded so far.
-        requests: usize,
-    },
-}
-
-/// Receives the progress of a scan, from any of its threads. `()` ignores it.
-pub trait ScanObserver: Sync {
-    /// Is called when the setup of [`record`] begins, and many times a second during the later
-    /// stages.
-    fn recording(&self, _stage: RecordingStage) {}
-
-    /// Is called when the progress changes, and about once a second after the tests have ended.
-    fn update(&self, _progress: ScanProgress) {}
-
-    /// Is called once for each new error, after the search of the race that has found it and before
-    /// fixes are tried. The final report will contain the error too. It is not called in a scan of
-    /// a pull request, where it is not yet known whether the error is new.
-    fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
-
-    /// Is called when the tests are about to run again, with a sentence that says which and why.
-    fn repeating(&self, _purpose: &str) {}
-
-    /// Is called when the tests have ended for the first time, after which nothing else writes to
-    /// the terminal.
-    fn recorded(&self) {}
-}
-
-impl ScanObserver for () {}
-
-/// Returns why a request cannot be raced after Rowlock's sandbox has denied the application an
-/// operation, such as a connection to a service that is not allowed.
-fn reason_for(denial: &Denial) -> Reason {
-    let cause = format!("the application {denial}");
-    let advice = denial.advice().to_owned();
-    if denial.needs_namespaces() {
-        Reason::Machine { cause, advice }
-    } else {
-        Reason::Denied { cause, advice }
-    }
-}
-
-/// Returns the command with which the user starts Rowlock. The launcher of the npm package names
-/// another one, because `rowlock` may not be on the PATH.
-pub fn program() -> String {
-    std::env::var("ROWLOCK_COMMAND").unwrap_or_else(|_| "rowlock".to_owned())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+#[cfg(test)]
+mod tests;

@@ -13,16 +13,16 @@ use std::sync::Mutex;
 use rowlock_model::redact;
 use rowlock_reports::scan::{Race, Reason, ScanReport};
 
-use super::capture::Test;
-use super::diff::Change;
-use super::notes::Notes;
-use super::plan::Depth;
-use super::queue::{Order, Wait};
-use super::selection::Selection;
-use super::state::States;
+use super::options::{Protection, ScanObserver, ScanOptions, lock};
+use super::plan::notes::Notes;
+use super::plan::planner::Depth;
+use super::plan::queue::Order;
+use super::plan::selection::Selection;
+use super::race::results::Sources;
+use super::request::capture::{Test, Wait};
+use super::rows::tables;
 use super::suite::{Pass, Receiver, Remarks, Suite, Version};
-use super::workers::{self, Protection, Scan, Sources};
-use super::{ScanObserver, ScanOptions, lock, pull_request, tables};
+use super::workers::{self, Scan};
 use crate::run::Failure;
 use crate::supervise;
 
@@ -30,15 +30,16 @@ use crate::supervise;
 /// races. Each recorded request keeps a paused process while it waits to be raced against other
 /// requests. With more requests than this, the tests run once more for those races, which takes
 /// time instead of memory.
-const WAITING_REQUESTS_MAX: usize = 64;
+pub(super) const WAITING_REQUESTS_MAX: usize = 64;
 
 // The reasons for which tests run again. Each completes "Running 3 tests again, in order to".
-const TO_RACE: &str = "record and race the requests";
+pub(super) const TO_RACE: &str = "record and race the requests";
 const TO_RACE_COPIES: &str = "race each distinct request against a copy of itself";
 const TO_RACE_PAIRS: &str = "run the remaining races, such as those between two different requests";
-const TO_RACE_DEFERRED: &str = "run the races that were postponed because their tests change \
+pub(super) const TO_RACE_DEFERRED: &str = "run the races that were postponed because their tests change \
     files, such as races between two different requests";
-const TO_RETRY: &str = "retry, in the usual order, tests that failed or behaved differently";
+pub(super) const TO_RETRY: &str =
+    "retry, in the usual order, tests that failed or behaved differently";
 const TO_REPEAT: &str = "repeat the races that had findings";
 const TO_CHECK_INDEX: &str = "check that no test has rows that violate a proposed unique index";
 
@@ -118,65 +119,7 @@ pub(super) struct Progress {
     is_out_of_time: bool,
 }
 
-impl Remarks {
-    /// Adds the problem and the notes from a run of the tests to a report. If the report already
-    /// has a `problem`, it keeps that one.
-    pub(super) fn add_to(self, report: &mut ScanReport) {
-        report.problem = report.problem.take().or(self.problem);
-        for note in self.notes {
-            if !report.notes.contains(&note) {
-                report.notes.push(note);
-            }
-        }
-    }
-}
-
 impl Scanner<'_> {
-    /// Scans the whole suite, or with `change` only the requests that a pull request affects.
-    ///
-    /// # Errors
-    /// Fails if the tests cannot be run, if a service that the user has allowed or ignored is a
-    /// database server, or if no race can run.
-    pub(super) fn scan(&mut self, change: Option<&Change>) -> Result<ScanReport, Failure> {
-        let options = self.options;
-        let states = &States::new(options);
-        let head = Version { base: None, states };
-        let noted = self.note(head, None);
-        self.observer.recorded();
-        let (notes, mut remarks) = noted?;
-        let Raced {
-            mut report,
-            progress,
-            ..
-        } = match change {
-            Some(change) => pull_request::scan(self, change, head, &notes)?,
-            None => {
-                let selection = &Selection::all(&notes);
-                let agenda = Agenda {
-                    selection,
-                    tests: selection.all_tests(),
-                    options,
-                    only: None,
-                    is_same_code: true,
-                };
-                self.race(head, &agenda)?
-            }
-        };
-        notes.count(&mut report);
-        report.problem = remarks.problem.take().or(report.problem);
-        remarks.add_to(&mut report);
-        let has_all_rows = self.read_indexed_tables(head, &notes, &report, progress)?;
-        states.log().withdraw_indexes(&mut report, has_all_rows);
-        let unknown = states.unknown(&options.ignore).into_iter();
-        let unknown = unknown.map(|name| {
-            format!("Not ignored: `{name}` matches no table or column; check its spelling")
-        });
-        report
-            .notes
-            .extend(unknown.chain(states.note_on_hidden_rows()));
-        Ok(report)
-    }
-
     fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
         if self.suite.has_named_tests()
             && let Some(purpose) = pass.purpose()
@@ -360,7 +303,7 @@ impl Scanner<'_> {
     /// Reads the rows of the tests that have not been recorded yet, but use a table for which a fix
     /// proposes a unique index. Their rows may have duplicates, which would rule out that index.
     /// Returns whether the rows of all such tests are now known.
-    fn read_indexed_tables(
+    pub(super) fn read_indexed_tables(
         &mut self,
         head: Version<'_>,
         notes: &Notes,
@@ -432,6 +375,3 @@ impl Progress {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -16,14 +16,15 @@ use std::sync::Arc;
 use rowlock_reports::scan::{ChangeReport, Coverage, Occurrence, Race, RaceReport, ScanReport};
 
 use self::compare::{Age, Evidence};
-use super::ScanOptions;
-use super::diff::{BaseCopy, BuildOutput, Change, ChangedFile, FileKind};
-use super::notes::{Note, NoteId, Notes};
+use super::options::ScanOptions;
 use super::passes::{Agenda, Raced, Scanner};
-use super::selection::Selection;
-use super::shape::Vocabulary;
-use super::state::States;
+use super::plan::notes::{Note, Notes};
+use super::plan::selection::Selection;
+use super::request::capture::NoteId;
+use super::rows::shape::Vocabulary;
+use super::rows::state::States;
 use super::suite::Version;
+use super::suite::diff::{BaseCopy, BuildOutput, Change, ChangedFile, FileKind};
 use crate::run::{Failure, TryFixes};
 use crate::supervise;
 
@@ -439,8 +440,8 @@ fn replace_results(report: &mut ScanReport, races: &[Race], repeated: ScanReport
 mod tests {
     use rowlock_reports::scan::{FindingKind, Reason};
 
-    use super::super::queue::tests::{occurrence, report};
     use super::*;
+    use crate::scan::plan::queue::tests::{occurrence, report};
 
     #[test]
     fn only_a_complete_search_with_a_finding_replaces_one_that_was_cut_short() {

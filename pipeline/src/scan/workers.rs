@@ -1,20 +1,19 @@
-//! Runs the work of the [queue](super::queue) on several threads while the tests are running.
+//! Runs the work of the [queue](super::plan::queue) on several threads while the tests are running.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock_program::Scanning;
 use rowlock_reports::scan::{Race, RaceReport, Reason, ScanReport};
 
-use super::capture::Test;
-use super::notes::NoteId;
-use super::plan::{Depth, Planner};
-use super::queue::{Assignment, Order, Queue, Work};
-use super::race::Racer;
-use super::results::Results;
-use super::spec::RaceSpec;
-use super::{ScanObserver, ScanOptions, lock, probe};
+use super::options::{Protection, ScanObserver, ScanOptions, lock};
+use super::plan::planner::{Depth, Planner};
+use super::plan::queue::{Assignment, Order, Queue, Work};
+use super::race::probe;
+use super::race::racer::Racer;
+use super::race::results::{Results, Sources};
+use super::request::capture::Test;
+use super::request::spec::RaceSpec;
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -37,52 +36,6 @@ pub(crate) struct Scan<'a> {
     /// queue.
     results: Mutex<Results>,
 }
-
-/// Protects the user's files and databases from the races. It checks that the sandbox is available,
-/// and that no service which the application may connect to is a database server.
-pub(super) struct Protection(Arc<Scanning>);
-
-impl Protection {
-    /// Fails if races could change the user's files, and the user has not agreed to that. Also
-    /// fails if a service that the application may connect to has turned out to be a database
-    /// server.
-    pub(super) fn begin(options: &ScanOptions) -> Result<Protection, Failure> {
-        rowlock_program::is_confined().map_err(|error| Failure::Usage(error.to_string()))?;
-        let protection = Protection::of_services(options);
-        protection.check().map(|()| protection)
-    }
-
-    /// Starts checking whether any service that the user has allowed or ignored is a database
-    /// server. [`check`](Self::check) returns the result.
-    pub(super) fn of_services(options: &ScanOptions) -> Protection {
-        Protection(Scanning::begin(&options.services))
-    }
-
-    /// Registers the addresses of the user's own databases, which races must never reach. Addresses
-    /// that cannot be parsed are skipped.
-    ///
-    /// # Errors
-    /// Fails if a service that the user has allowed or ignored is one of those databases, or any
-    /// other database server.
-    pub(super) fn add_databases(&self, databases: &[String]) -> Result<(), Failure> {
-        for database in databases.iter().filter_map(|text| text.parse().ok()) {
-            self.0.add_database(database);
-        }
-        self.check()
-    }
-
-    /// Fails if an allowed or trusted service has turned out to be a database server.
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        match self.0.refusal() {
-            Some(refusal) => Err(Failure::Usage(refusal.to_string())),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Each race that has run, with the identifiers that its writing requests had in the first run of
-/// the tests. With these, a scan of a pull request can repeat the race with the same requests.
-pub(super) type Sources = Vec<(Race, Vec<NoteId>)>;
 
 /// Starts the worker threads, calls `recorder`, and races the requests of the tests that it adds.
 /// If `only` is set, only races between the same routes as one of those run (see

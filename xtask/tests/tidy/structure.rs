@@ -64,6 +64,19 @@ const FORBIDDEN_IMPORTS: &[(&str, &str, &str)] = &[
     ("real/src", "proxy", "search"),
 ];
 
+/// The layers of `pipeline/src/scan`. Each may import only earlier ones, and nothing from `mod.rs`.
+const SCAN_LAYERS: [&str; 9] = [
+    "options",
+    "rows",
+    "request",
+    "plan",
+    "race",
+    "suite",
+    "workers",
+    "passes",
+    "pull_request",
+];
+
 /// The directories of `real/src` whose decisions are tested without a server.
 const PURE_DIRECTORIES: [&str; 3] = ["search/stages", "search/run", "search/memory"];
 
@@ -72,7 +85,12 @@ const SERVER_MODULES: [&str; 5] = ["proxy", "client", "harness", "server", "sear
 
 /// The directories whose files and subdirectories must not import each other in a cycle, each after
 /// the `src` directory of its crate.
-const ACYCLIC_DIRECTORIES: [(&str, &str); 3] = [
+const ACYCLIC_DIRECTORIES: [(&str, &str); 8] = [
+    ("pipeline/src", "scan/plan"),
+    ("pipeline/src", "scan/race"),
+    ("pipeline/src", "scan/request"),
+    ("pipeline/src", "scan/rows"),
+    ("pipeline/src", "scan/suite"),
     ("real/src", "search"),
     ("real/src", "search/stages"),
     ("wire/src", "explore"),
@@ -183,6 +201,31 @@ fn directories_do_not_use_higher_layers() {
                         file.display()
                     ));
                 }
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn the_layers_of_the_scan_import_only_earlier_ones() {
+    // Whatever is in no layer belongs to `mod.rs`, which comes last.
+    let layer_of = |path: &Path| {
+        let inner = path.strip_prefix("scan").ok()?;
+        let position = SCAN_LAYERS
+            .iter()
+            .position(|layer| inner.starts_with(layer));
+        Some(position.unwrap_or(SCAN_LAYERS.len()))
+    };
+    let mut problems = Vec::new();
+    for (module, source) in modules_of("pipeline/src", "scan") {
+        for path in named_paths(&source, &module) {
+            if layer_of(&path) > layer_of(&module) {
+                problems.push(format!(
+                    "pipeline/src/{}: may not import `{}`",
+                    module.display(),
+                    path.display()
+                ));
             }
         }
     }

@@ -17,9 +17,10 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
 
-use super::super::notes::{NoteId, Notes};
-use super::super::passes::Raced;
-use super::super::shape::{Vocabulary, skeleton};
+use crate::scan::passes::Raced;
+use crate::scan::plan::notes::Notes;
+use crate::scan::request::capture::NoteId;
+use crate::scan::rows::shape::{Vocabulary, skeleton};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Age {
@@ -344,8 +345,8 @@ mod tests {
     use rowlock_reports::site::Owner;
     use rowlock_scenarios::source::source_frame;
 
-    use super::super::super::queue::tests::{occurrence, report};
     use super::*;
+    use crate::scan::plan::queue::tests::{occurrence, report};
 
     /// Returns a race from a text such as `a+b lost n m`: its routes, and the kind and the columns
     /// of its finding. A question mark at the end makes it one that was cut short.

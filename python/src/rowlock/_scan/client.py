@@ -1,6 +1,7 @@
 """The connection from a test process to the ``rowlock scan --capture`` process.
 
-Both sides send one JSON object per line over a Unix socket. ``pipeline/src/scan/protocol.rs``
+Both sides send one JSON object per line over a Unix socket.
+``pipeline/src/scan/suite/protocol.rs``
 describes the messages.
 """
 

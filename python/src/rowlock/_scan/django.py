@@ -662,6 +662,6 @@ def _report_effects() -> None:
 
     locmem.EmailBackend.send_messages = send_and_report
     if signals := sys.modules.get("django.contrib.auth.signals"):
-        # `RIVAL_EXEMPTIONS` in pipeline/src/scan/spec.rs has the same text. It ignores this event
-        # in a race between two different users, since both of them may log in.
+        # `RIVAL_EXEMPTIONS` in pipeline/src/scan/race/case.rs has the same text. It ignores this
+        # event in a race between two different users, since both of them may log in.
         signals.user_logged_in.connect(lambda **_: report("user logged in"), weak=False)

@@ -1,0 +1,232 @@
+//! The recorded requests of a test.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rowlock_model::redact::Secrets;
+use rowlock_real::search::RacedRequest;
+use rowlock_reports::scan::{AbsentLock, Reason};
+
+use super::caller::Caller;
+use crate::Violation;
+use crate::scan::rows::shape::{Usage, Vocabulary};
+use crate::scan::rows::state::State;
+
+/// The requests that one test has sent, one after another.
+#[derive(Clone, Debug)]
+pub(crate) struct Test {
+    pub(crate) origin: Origin,
+    /// The position of the test in the order of the suite.
+    pub(crate) position: usize,
+    /// Whether the test has passed. The requests of a failed test are normally discarded. They are
+    /// kept only when the tests run on the base commit of a pull request, where new tests often
+    /// fail.
+    pub(crate) has_passed: bool,
+    pub(crate) wait: Wait,
+    pub(crate) requests: Vec<Captured>,
+}
+
+/// How long the test suite waits after it has added the races of a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// The suite waits until the races of the test are over.
+    ForEnd,
+    /// The suite waits until the races of the test are about to start. Otherwise it could run so
+    /// far ahead that the test's login tokens expire before its races run.
+    ForStart,
+    /// The suite does not wait.
+    Never,
+}
+
+/// Identifies a writing request from the first run of the tests. It has the position of its test in
+/// the suite, and its own position among the writing requests of that test.
+pub(crate) type NoteId = (usize, usize);
+
+/// The name of a test, and how to scan it alone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origin {
+    pub(crate) name: String,
+    /// A command line that scans only this test.
+    pub(crate) command: String,
+    /// The argument that adds this test to the `command` of another test, if one is needed. This is
+    /// for a race between requests from two tests.
+    pub(crate) selector: Option<String>,
+    /// The name of the option that selects a route.
+    pub(crate) route_option: &'static str,
+}
+
+/// A request of a test, and what it did there.
+///
+/// A direct [call](Self::is_call) of the application's code is a request too. Its route and its
+/// path are the name of the function, and its status encodes how the call has ended; see
+/// `python/src/rowlock/_scan/answers.py`.
+#[derive(Clone, Debug)]
+pub(crate) struct Captured {
+    pub(crate) method: String,
+    /// The path, without the query.
+    pub(crate) path: String,
+    /// The path with a placeholder for each parameter, such as `/orders/{id}/refund`.
+    pub(crate) route: String,
+    /// The path, the query string and the body of the request, joined into one text in which the
+    /// scan searches for values.
+    pub(crate) input: String,
+    /// The strings that the application's models list as the only valid ones for some column.
+    pub(crate) choices: BTreeSet<String>,
+    /// A hash of the request's headers. The requests of two users may differ in nothing else, as
+    /// when each has its own session cookie.
+    pub(crate) headers: u64,
+    /// The status of its response.
+    pub(crate) status: u16,
+    /// The SQL that the request has sent. It may have a driver's placeholders instead of values,
+    /// because the scan mainly needs its names and keywords.
+    pub(crate) statements: Vec<String>,
+    /// The statements that the request has sent on a connection without an open transaction, if the
+    /// recorder can determine that. A statement between `BEGIN` and `COMMIT` is among them if it
+    /// has used another connection from a pool.
+    pub(crate) outside_transaction: Vec<String>,
+    /// Whether Rowlock's sandbox denied the application an operation during this request. The
+    /// request may then have failed before writes that it would normally make.
+    pub(crate) was_denied: bool,
+    /// Identifies the mocked time and the overridden settings of the test during this request.
+    pub(crate) environment: String,
+    /// Identifies the mocked time and the caches of the test. Two requests that differ in this value
+    /// are never raced against each other, because production has one clock and shares its caches.
+    pub(crate) clock_and_caches: String,
+    /// How to send the request again, or why that is impossible. In the first run of the tests,
+    /// which only notes statements and reads no rows, the reason is [`Reason::NotSentAgain`].
+    pub(crate) replay: Result<Replay, Reason>,
+    /// In a scan of a pull request, the changed functions that this request has run.
+    pub(crate) functions: BTreeSet<String>,
+    pub(crate) caller: Caller,
+    /// The key of Redis that the request seems to use as a lock.
+    pub(crate) redis_lock: Option<String>,
+    pub(crate) role: Role,
+}
+
+/// Whether a request was [selected](crate::scan::plan::selection) for racing, and with which priority. The scan
+/// makes that selection after the first run of the tests.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Role {
+    /// Identifies the same request in the notes from the first run of the tests.
+    pub(crate) note: Option<NoteId>,
+    /// The priority of the request, where 0 races first. It is `None` if the request was not
+    /// selected, so that it races only as the second party of a selected request.
+    pub(crate) rank: Option<usize>,
+    /// Distinguishes requests that have the same route and statements but must each be raced, such
+    /// as two that run different changed functions of a pull request.
+    pub(crate) variant: String,
+    /// How a pull request affects the request, if that is why the request was selected.
+    pub(crate) impact: Option<Impact>,
+}
+
+/// How directly a pull request affects a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Impact {
+    /// The request runs a changed function, for which another route counts as the changed one.
+    SharesFunction,
+    /// The request goes to a [changed route](rowlock_reports::scan::ChangeReport::changed_routes).
+    ChangedRoute,
+}
+
+impl Role {
+    pub(crate) fn has_changed_route(&self) -> bool {
+        self.impact == Some(Impact::ChangedRoute)
+    }
+}
+
+impl Captured {
+    /// Returns the method and the route, such as `POST /orders/{id}/refund`.
+    pub(crate) fn endpoint(&self) -> String {
+        format!("{} {}", self.method, self.route)
+    }
+
+    /// Returns whether this is a direct call of a task, a command or another function, and not an
+    /// HTTP request. A view that the test calls directly counts as an HTTP request, with the method
+    /// of the request object that it got.
+    pub(crate) fn is_call(&self) -> bool {
+        rowlock_model::http::is_call(&self.method)
+    }
+
+    /// Returns whether the HTTP method is one that is meant only for reading. The scan calls such a
+    /// request a *page*, and any other request an *action*.
+    pub(crate) fn is_page(&self) -> bool {
+        matches!(&*self.method, "GET" | "HEAD" | "OPTIONS")
+    }
+
+    /// Returns whether the request has sent a statement that writes, or may have been prevented
+    /// from that because the sandbox denied it an operation. `usage` must be the analysis of its
+    /// statements.
+    pub(crate) fn writes(&self, usage: &Usage) -> bool {
+        !usage.writes.is_empty() || self.was_denied
+    }
+
+    /// Returns the names of the tables and columns in the request's database, if the request was
+    /// recorded with its rows.
+    pub(crate) fn vocabulary(&self) -> Option<&Vocabulary> {
+        Some(&self.replay.as_ref().ok()?.state.vocabulary)
+    }
+
+    /// Returns why the request cannot be raced. Returns `None` if it can, or if it only has to be
+    /// recorded in a later run of its test.
+    pub(crate) fn obstacle(&self) -> Option<&Reason> {
+        let reason = self.replay.as_ref().err();
+        reason.filter(|reason| **reason != Reason::NotSentAgain)
+    }
+
+    /// Returns a lock that this request has lacked in a race, and that may prevent `violation`.
+    pub(crate) fn absent_lock(&self, violation: &Violation) -> Option<AbsentLock> {
+        let in_redis = self.redis_lock.clone().map(AbsentLock::InRedis);
+        in_redis.max(
+            self.caller
+                .absent_lock(&violation.blame, &violation.serial_answers),
+        )
+    }
+
+    /// Puts a placeholder in place of each segment of the route that contains a secret.
+    pub(crate) fn hide_secrets(&mut self, secrets: &Secrets) {
+        self.route = crate::route::without_secrets(&self.route, secrets);
+    }
+}
+
+/// What is needed to send a request again: the database before it, and an application server that
+/// handles it.
+#[derive(Clone, Debug)]
+pub(crate) struct Replay {
+    /// The database before the request.
+    pub(crate) state: Arc<State>,
+    pub(crate) handler: Handler,
+}
+
+/// An HTTP server that handles a request.
+#[derive(Clone, Debug)]
+pub(crate) enum Handler {
+    /// A paused copy of the test process, which has the request in its memory. Its function
+    /// [`PausedFork::FUNCTION`] executes that request in response to any HTTP request.
+    Fork(Arc<PausedFork>),
+    /// The application's command, with its arguments, and the request to send to it.
+    Command(Arc<[String]>, RacedRequest),
+}
+
+/// A copy of the test process that was forked just before a request, and has been paused there. It
+/// forks again for each run of that request. It exits once its socket file has been removed.
+#[derive(Debug)]
+pub(crate) struct PausedFork {
+    pub(crate) socket: PathBuf,
+}
+
+impl PausedFork {
+    pub(crate) const FUNCTION: &str = "request";
+
+    /// The name of the function that makes a child of the paused process preload code and then
+    /// serve as a [`WarmForkServer`](rowlock_program::WarmForkServer), from which runs start
+    /// faster.
+    pub(crate) const WARM_UP: &str = "warm-up";
+}
+
+impl Drop for PausedFork {
+    fn drop(&mut self) {
+        // An error can be ignored, because the test process also stops its forks when it ends.
+        let _ = std::fs::remove_file(&self.socket);
+    }
+}

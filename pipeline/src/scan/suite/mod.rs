@@ -1,0 +1,133 @@
+//! The interface through which a scan runs the user's tests, whichever recorder observes them.
+
+pub(super) mod diff;
+pub(super) mod protocol;
+pub(super) mod record;
+
+use std::collections::BTreeSet;
+
+use rowlock_reports::layout::pluralize;
+use rowlock_reports::scan::ScanReport;
+
+use self::diff::{BaseCopy, Entered};
+use super::request::capture::Test;
+use super::rows::state::States;
+use crate::run::Failure;
+
+/// The version of the code on which the tests run: the working directory, or the base commit of a
+/// pull request.
+#[derive(Clone, Copy)]
+pub(super) struct Version<'a> {
+    pub(super) base: Option<&'a BaseCopy<'a>>,
+    /// Reads the databases of this version. Each version needs its own reader, because a reader
+    /// caches schemas by their tables and columns, and two versions may differ only in a
+    /// constraint.
+    pub(super) states: &'a States,
+}
+
+/// One run of the test suite, or of a part of it.
+pub(super) struct Pass<'a> {
+    pub(super) version: Version<'a>,
+    /// The names of the tests to run, in order. `None` stands for all tests in their usual order.
+    pub(super) tests: Option<Vec<&'a str>>,
+    /// The tests whose requests are recorded with their rows, so that they can be raced. With
+    /// `None`, no rows are read, and only the statements of all requests are noted.
+    pub(super) recorded: Option<BTreeSet<&'a str>>,
+    /// Why the tests run, as words that complete "in order to" in the line of progress.
+    pub(super) aim: &'static str,
+}
+
+impl Pass<'_> {
+    /// Returns the line of progress that tells the user which tests run and why. Returns `None` for
+    /// the first run, which the user has started.
+    pub(super) fn purpose(&self) -> Option<String> {
+        let tests = match (&self.tests, self.version.base) {
+            (Some(tests), _) => pluralize(tests.len() as u64, "test"),
+            (None, Some(_)) => "all tests".to_owned(),
+            (None, None) => return None,
+        };
+        let place = if self.version.base.is_some() {
+            "on the base commit"
+        } else {
+            "again"
+        };
+        let aim = self.aim;
+        Some(format!("Running {tests} {place}, in order to {aim}"))
+    }
+}
+
+/// A callback that gets each test with its requests, and returns whether further tests are to run.
+/// The test's teardown waits until the callback returns.
+pub(super) type Receiver<'a> = dyn Fn(Test) -> bool + Sync + 'a;
+
+/// The problems and notes that a run of the tests contributes to the report.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Remarks {
+    /// Why requests may be missing, possibly followed by lines of output.
+    pub(super) problem: Option<String>,
+    /// Sentences for the summary.
+    pub(super) notes: BTreeSet<String>,
+}
+
+impl Remarks {
+    /// Adds the problem and the notes from a run of the tests to a report. If the report already
+    /// has a `problem`, it keeps that one.
+    pub(super) fn add_to(self, report: &mut ScanReport) {
+        report.problem = report.problem.take().or(self.problem);
+        for note in self.notes {
+            if !report.notes.contains(&note) {
+                report.notes.push(note);
+            }
+        }
+    }
+}
+
+/// Returns a message, followed by the last lines of a program's output.
+pub(super) fn with_output(message: &str, output: &str) -> String {
+    const LINES_SHOWN: usize = 100;
+    let lines = output.trim_end().lines();
+    let skipped = lines.clone().count().saturating_sub(LINES_SHOWN);
+    let tail = lines.skip(skipped).flat_map(|line| ["\n  ", line]);
+    message.to_owned() + &String::from_iter(tail)
+}
+
+/// What a pull request has changed in the application, as far as the test plugin can attribute the
+/// changes to functions.
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+pub(super) struct Edits {
+    /// The functions that are new, changed or removed. The recorder reports which of them each
+    /// request runs.
+    pub(super) functions: BTreeSet<String>,
+    /// Whether anything else has changed, such as a model, a migration or a setting.
+    pub(super) has_others: bool,
+}
+
+/// A test suite together with the mechanism that records its requests, which is either a plugin of
+/// the test runner or an HTTP proxy.
+pub(super) trait Suite {
+    /// Returns whether the suite consists of named tests that can be run individually, as with
+    /// pytest. Their names are the same in a pull request and on its base commit. Each recorded
+    /// request of such a test keeps a paused process alive.
+    ///
+    /// Otherwise the suite is a command that can only run as a whole. Its traffic is recorded once
+    /// for each version of the code, and later runs are served from that recording.
+    fn has_named_tests(&self) -> bool;
+
+    /// Changes the working directory to that of a version of the code, until the result is dropped.
+    /// The tests and races of that version must run in it.
+    fn enter(&self, version: Version<'_>) -> Result<Option<Entered>, Failure> {
+        version.base.map(BaseCopy::enter).transpose()
+    }
+
+    /// Runs the tests that `pass` names, and calls `receive` for each. The first call runs all
+    /// tests of the working directory, and only notes their statements.
+    ///
+    /// # Errors
+    /// Fails if the scan cannot continue. Tests that do not start are reported in
+    /// [`Remarks::problem`] instead.
+    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure>;
+
+    /// Returns what a pull request has changed in the application. It must be called after the
+    /// first run of the tests.
+    fn edits(&self) -> Edits;
+}
