@@ -536,7 +536,12 @@ impl RaceAttempt<'_> {
         for violation in reported(self.spec, found) {
             let requests = self.spec.requests.iter();
             let absent_lock = requests
-                .filter_map(|request| request.absent_lock(violation))
+                .filter_map(|request| {
+                    request
+                        .caller
+                        .absent_lock(&violation.blame, &violation.serial_answers)
+                })
+                .chain(self.spec.redis_lock().map(AbsentLock::InRedis))
                 .max();
             let violation = &mut violation.clone();
             if let Some(finding) = &mut violation.finding {
@@ -704,7 +709,7 @@ mod tests {
     use rowlock_model::blame::{BlameKind, BlamedStatement};
 
     use super::*;
-    use crate::scan::plan::queue::tests::{occurrence, report};
+    use crate::scan::plan::queue::tests::{occurrence, report, spec};
 
     #[test]
     fn a_race_is_skipped_only_if_it_has_failed_by_itself_before_any_result() {
@@ -755,5 +760,14 @@ mod tests {
         assert!(rests_on_cache(&[pair(1)]));
         assert!(!rests_on_cache(&[pair(0), pair(1)]));
         assert!(!rests_on_cache(&[]));
+    }
+
+    #[test]
+    fn a_lock_in_redis_counts_only_if_both_requests_take_one() {
+        let mut pair = spec("pair");
+        for (at, expected) in [(0, None), (1, Some("a"))] {
+            Arc::make_mut(&mut pair.requests[at]).redis_lock = Some("a".to_owned());
+            assert_eq!(pair.redis_lock().as_deref(), expected);
+        }
     }
 }

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
-use rowlock_reports::scan::{AbsentLock, Reason};
+use rowlock_reports::scan::Reason;
 
 use super::caller::Caller;
-use crate::Violation;
 use crate::scan::rows::shape::{Usage, Vocabulary};
 use crate::scan::rows::state::State;
 
@@ -172,15 +171,6 @@ impl Captured {
     pub(crate) fn obstacle(&self) -> Option<&Reason> {
         let reason = self.replay.as_ref().err();
         reason.filter(|reason| **reason != Reason::NotSentAgain)
-    }
-
-    /// Returns a lock that this request has lacked in a race, and that may prevent `violation`.
-    pub(crate) fn absent_lock(&self, violation: &Violation) -> Option<AbsentLock> {
-        let in_redis = self.redis_lock.clone().map(AbsentLock::InRedis);
-        in_redis.max(
-            self.caller
-                .absent_lock(&violation.blame, &violation.serial_answers),
-        )
     }
 
     /// Puts a placeholder in place of each segment of the route that contains a secret.

@@ -95,6 +95,16 @@ impl RaceSpec {
         self.recordings().is_none()
     }
 
+    /// Returns the key of Redis that the first request uses as a lock, if the other request has such
+    /// a lock too. A lock that only one of them takes cannot prevent their race.
+    pub(crate) fn redis_lock(&self) -> Option<String> {
+        let [first, second] = self.both_requests();
+        first
+            .redis_lock
+            .clone()
+            .filter(|_| second.redis_lock.is_some())
+    }
+
     pub(crate) fn with_state(&self, state: State) -> RaceSpec {
         RaceSpec {
             state: Arc::new(state),
