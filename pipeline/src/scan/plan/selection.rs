@@ -102,7 +102,7 @@ impl<'a> Selection<'a> {
                 .iter()
                 .map(first)
                 .filter(|note| note.functions.contains(function));
-            let best = users.min_by_key(|note| (note.obstacle.is_some(), note.is_call));
+            let best = users.min_by_key(|note| (note.is_call, note.obstacle.is_some()));
             changed.extend(best.map(|note| &note.endpoint));
         }
         for group in &mut groups {
@@ -354,5 +354,22 @@ mod tests {
         assert_eq!(align("aba", "xaab"), [None, Some(0), Some(2), Some(1)]);
         assert_eq!(align("ab", "ax"), [Some(0), Some(1)]);
         assert_eq!(align("ab", "b"), [Some(1)]);
+    }
+
+    #[test]
+    fn a_direct_call_does_not_stand_in_for_a_changed_route_that_cannot_be_raced() {
+        let mut recorded = test(&[("call", "pay", BUY), ("POST", "/pay", BUY)]);
+        recorded.requests[1].replay = Err("it hangs".to_owned().into());
+        for request in &mut recorded.requests {
+            request.functions.insert("pay".to_owned());
+        }
+        let mut notes = Notes::default();
+        notes.add(
+            &recorded,
+            &Vocabulary::of_tables(&[], &[]),
+            &ScanOptions::default(),
+        );
+        let changed = Selection::affected(&notes, &BTreeSet::new()).changed_routes();
+        assert_eq!(Vec::from_iter(changed), ["POST /pay"]);
     }
 }

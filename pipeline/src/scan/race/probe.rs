@@ -105,6 +105,17 @@ impl Prober<'_, '_> {
             Err(ProbeError::Run(ProxyError::Invalid(_))) if spec.race.basis.limit.is_some() => {}
             Err(ProbeError::Run(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
             Err(ProbeError::Run(_)) => {
+                // A busy machine can cause this timeout, so it must not let a pull request pass.
+                let has_timed_out = timeout.is_some_and(|end| end <= Instant::now());
+                if has_timed_out && spec.requests[0].role.has_changed_route() {
+                    let reason =
+                        "the request did not end when the scan looked for a limit such as a quota";
+                    lock(self.racer.context.results).deny_probe(
+                        self.assignment.position,
+                        spec,
+                        reason.to_owned().into(),
+                    );
+                }
                 self.is_stopped = true;
                 self.gap = Some(Gap::Unrepeatable);
             }

@@ -194,8 +194,8 @@ impl Results {
         self.notes.insert(note);
     }
 
-    /// Records that a restriction of this machine ([`Reason::Machine`]) has prevented the search
-    /// for further races of a request. The report will count that as a skipped race.
+    /// Records that a restriction of this machine ([`Reason::Machine`]) or a timeout has prevented
+    /// the search for further races of a request. The report counts that as a skipped race.
     pub(crate) fn deny_probe(&mut self, at: Position, spec: &RaceSpec, reason: Reason) {
         self.denied_probes.insert(at, spec.skipped(reason));
     }

@@ -46,8 +46,10 @@ const KEPT_ALIKE_MAX: usize = 4;
 /// report says if it was exceeded.
 pub(super) const KEPT_MAX: usize = 200;
 
-/// In a scan of a pull request, the maximum number of pairs in which neither request goes to a
-/// changed route. A change to a helper of 40 routes can have 780 such pairs. Unlike a time limit,
+/// In a scan of a pull request, the maximum number of pairs from two tests in which neither request
+/// goes to a changed route.
+///
+/// A change to a helper of 40 routes can have 780 such pairs. Unlike a time limit,
 /// this bound leaves out the same pairs on every machine. The report counts them.
 pub(super) const INDIRECT_MAX: usize = 50;
 
@@ -482,7 +484,8 @@ impl Pairs {
         }
         *count += 1;
         let impact = first.request.role.impact.max(second.request.role.impact);
-        if impact == Some(Impact::SharesFunction) && !self.is_thorough {
+        let has_two_tests = proposal.start >= Start::Shared;
+        if impact == Some(Impact::SharesFunction) && has_two_tests && !self.is_thorough {
             if self.indirect == INDIRECT_MAX {
                 self.omitted.insert(first.routes(second));
                 return None;
@@ -542,7 +545,7 @@ impl Pairs {
         let failed = self.failed(unraced).map(|(_, remark)| remark);
         let omitted = (!self.omitted.is_empty()).then(|| {
             format!(
-                "Not raced: {} of routes that only share a changed function with other routes, \
+                "Not raced: {} of routes of which neither is a changed route, \
                  because the scan of a pull request runs at most {INDIRECT_MAX} such races. A \
                  thorough or a full scan runs them all.",
                 pluralize(self.omitted.len() as u64, "pair")
