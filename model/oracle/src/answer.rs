@@ -81,6 +81,9 @@ const NEGATIVE_CALL_STATUSES: [u16; 2] = [202, 203];
 /// call](is_call), because the row of an argument no longer exists.
 const UNSTARTED_CALL_STATUS: u16 = 404;
 
+/// The pseudo HTTP status of a [direct call](is_call) that has returned `True`.
+const TRUE_CALL_STATUS: u16 = 201;
+
 /// Matches the start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. The exit
 /// status alone does not reveal an uncaught exception, because these runtimes then exit with a
 /// status, such as 1, that a program can also choose on purpose.
@@ -276,6 +279,11 @@ impl Answer {
         let is_of_call = self.request.as_deref().is_some_and(is_call);
         self.kind != AnswerKind::Accepted
             || (is_of_call && self.http_status.is_some_and(is_negative))
+    }
+
+    /// Returns whether this is the answer of a [direct call](is_call) that has returned `True`.
+    pub(crate) fn is_true(&self) -> bool {
+        self.request.as_deref().is_some_and(is_call) && self.http_status == Some(TRUE_CALL_STATUS)
     }
 
     /// Returns whether a scan has given this answer in place of a function that it could not

@@ -223,11 +223,14 @@ impl Comparison<'_> {
     /// concurrent run or in a serial run with the same rows and effects. For example, the scan
     /// cannot load the review for a second `review.delete()`. The application has then given no
     /// answer in one of the two runs.
+    ///
+    /// A call that returns `True` claims to have done its work, so it is never omitted.
     fn lacks_answer_to_compare(&self, actor: &Actor, data: &Form) -> bool {
         let is_unstarted =
             |each: &Actor| each.class == actor.class && each.answer.is_of_unstarted_call();
         is_unstarted(actor)
             || (actor.is_request()
+                && !actor.answer.is_true()
                 && self
                     .complete_runs_with(data)
                     .any(|serial| serial.actors.iter().any(is_unstarted)))

@@ -786,6 +786,19 @@ fn a_value_that_only_one_request_should_get_is_described_as_such() {
 }
 
 #[test]
+fn only_one_call_may_claim_to_have_used_up_its_argument() {
+    const REDEEM: &str = "DELETE FROM t => call redeem 201";
+    Program::new(
+        "t(n): 1",
+        [("t(n):", REDEEM), ("t(n):", "=> call redeem 404")],
+    )
+    .assert(&[
+        ("t(n):", &[REDEEM, "=> call redeem 202"], "holds"),
+        ("t(n):", &[REDEEM, REDEEM], "answer response:status"),
+    ]);
+}
+
+#[test]
 fn only_a_deletion_may_succeed_twice() {
     const DELETE: &str = "DELETE FROM t => DELETE /t/1 204";
     let program = Program::new(
