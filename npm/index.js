@@ -119,6 +119,7 @@ function parseObjects(stdout) {
           "and one isolation level",
       );
     }
+    if (object.type === "notice") process.stderr.write(`rowlock: ${object.text.replace(CONTROL_CHARACTERS, "\ufffd")}\n`);
     objects[object.type] = object;
   }
   return objects;

@@ -45,6 +45,8 @@ pub(crate) struct ProgressBar {
     output: Output,
     /// Whether a notice is a JSON object on standard output, for a caller that passes it on.
     has_json_notices: bool,
+    /// See [`use_json_notices`](Self::use_json_notices).
+    is_read_at_once: bool,
     /// The current activity of the check, for [`with_notices`](Self::with_notices).
     activity: Mutex<Activity>,
     start: Instant,
@@ -71,6 +73,7 @@ impl ProgressBar {
             bar: bar.with_style(style(cases != 1)),
             output: *output,
             has_json_notices: false,
+            is_read_at_once: false,
             activity: Mutex::new(Activity {
                 description: "starting".to_owned(),
                 stage: None,
@@ -80,8 +83,10 @@ impl ProgressBar {
         }
     }
 
-    /// Makes each notice an object of the type `notice` on standard output.
-    pub(crate) fn use_json_notices(&mut self) {
+    /// Makes each notice an object of the type `notice` on standard output. `is_read_at_once` says
+    /// whether the reader shows them while the check runs. Otherwise they do not report the progress.
+    pub(crate) fn use_json_notices(&mut self, is_read_at_once: bool) {
+        self.is_read_at_once = is_read_at_once;
         self.has_json_notices = true;
     }
 
@@ -99,7 +104,7 @@ impl ProgressBar {
             };
             return repeat_during(TICK, refresh, check);
         }
-        let is_wanted = if self.has_json_notices {
+        let is_wanted = if self.is_read_at_once {
             self.output.log_progress
         } else {
             !is_json
