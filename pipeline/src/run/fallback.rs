@@ -195,7 +195,9 @@ impl Checker<'_> {
             return;
         };
         exploration.scope.server += &format!(", with the setup imported from {server}");
-        let mut added = vec![format!("the setup ran on {server}: {reason}")];
+        let mut added = vec![format!(
+            "the setup ran on {server}, since the simulator has rejected it: {reason}"
+        )];
         let save = |dump: &Source| {
             let path = file::default_directory().ok()?;
             let path = path.join(schedule_file_name(&imported.named));

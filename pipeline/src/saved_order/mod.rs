@@ -230,7 +230,10 @@ impl SavedOrder {
                 return found.notes.push(Note::hint(text));
             }
             (_, Some(text)) if has_ended => {
-                format!("the replay {text}; the program has changed, or is not deterministic")
+                format!(
+                    "the replay {text}, and has found no violation; that is expected after a fix, \
+                     or if the program is not deterministic; run the whole check to see whether the bug is gone"
+                )
             }
             (_, None) if has_ended => {
                 "the saved order no longer fails, which says nothing about other orders".to_owned()
