@@ -93,6 +93,29 @@ fn a_poll_after_the_claim_does_not_hide_the_stale_read() {
 }
 
 #[test]
+fn advice_names_no_statement_of_an_unrelated_connection() {
+    let worker = shell_command(
+        "SELECT 'unrelated'; reconnect; UPDATE counter SET due = now() \
+         WHERE n = (SELECT min(n) FROM counter WHERE due IS NULL) RETURNING n; poll 3000; \
+         report job :last handled; again",
+    );
+    let (_, text) = check(
+        &[
+            "--at-most-once=job * handled",
+            "--faults=none",
+            "--fixes=auto",
+        ],
+        &worker,
+    );
+    let (_, advice) = text.split_once("\nadvice: ").expect(&text);
+    let advice = advice.split("replay it").next().unwrap();
+    assert!(
+        advice.contains("counter") && !advice.contains("unrelated"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_lease_of_hours_is_not_a_lost_job() {
     let (code, text) = check(
         &["--faults=delay,crash", "--budget=4000"],

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock_embedded::Verdict;
-use rowlock_pipeline::report::fixes::{Change, ChangedStatement, Fix, Fixes, Need, Orm};
+use rowlock_pipeline::report::fixes::{Change, ChangedStatement, Fix, Fixes, Need, Orm, Unchecked};
 use rowlock_pipeline::run::{Case, Scenario, Source};
 use rowlock_pipeline::run::{CheckOptions, RealServer, Suite, SuiteEvent, TryFixes, check};
 use rowlock_scenarios::scenario::{Expectation, StepAction};
@@ -828,13 +828,71 @@ fn an_expired_lease_gets_the_advice_to_reject_the_late_worker() {
           { when = 'claim.rows > 0', sql = 'INSERT INTO sent VALUES (1)' },
           { when = 'claim.rows > 0', sql = 'UPDATE job SET done = true' },
         ]";
+    let advice = advice_on(text);
+    assert_eq!(advice.need, Need::FenceLease);
+    assert_eq!(advice.check.step.as_deref(), Some("claim"));
+}
+
+fn advice_on(text: &str) -> Unchecked {
     let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
     let report = check(
         &scenario,
         &scenario.cases[0],
         &options(TryFixes::AdviceOnly),
     );
-    let advice = report.fixes.unwrap().unchecked.unwrap();
-    assert_eq!(advice.need, Need::FenceLease);
-    assert_eq!(advice.check.step.as_deref(), Some("claim"));
+    report.fixes.unwrap().unchecked.unwrap()
+}
+
+/// Returns what the advice asks of two workers that have these `steps`, and violate the property `never`.
+fn need_of_workers(setup: &str, never: &str, steps: &str) -> Need {
+    let text = format!(
+        "title = 't'
+        databases = ['postgres']
+        setup = '''CREATE TABLE job (id int PRIMARY KEY, runs int DEFAULT 0, since timestamptz);
+          INSERT INTO job (id) VALUES (1); {setup}'''
+        never = [{{ name = 'wrong', {never} }}]
+        [[process]]
+        name = 'worker'
+        count = 2
+        step = [{steps}]"
+    );
+    advice_on(&text).need
+}
+
+#[test]
+fn a_limit_in_a_claim_that_skips_locked_rows_needs_turns() {
+    let claim = "{ sql = '''UPDATE job SET runs = 1 WHERE NOT EXISTS (SELECT FROM job WHERE runs = 1)
+        AND id = (SELECT id FROM job WHERE runs = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)''' }";
+    let never = "sql = 'SELECT 1 FROM job HAVING sum(runs) > 1'";
+    assert_eq!(
+        need_of_workers("INSERT INTO job (id) VALUES (2)", never, claim),
+        Need::TakeTurns
+    );
+}
+
+#[test]
+fn a_job_that_another_statement_releases_needs_a_fence() {
+    let steps = "{ sql = '''WITH old AS (DELETE FROM job WHERE runs = 0 AND since < now() - interval '30 s' RETURNING id)
+            INSERT INTO job (id) SELECT id FROM old''' },
+        { name = 'claim', sql = 'UPDATE job SET since = now() WHERE since IS NULL RETURNING id' },
+        { when = 'claim.rows > 0', sql = 'UPDATE job SET runs = runs + 1' }";
+    assert_eq!(
+        need_of_workers("", "sql = 'SELECT id FROM job WHERE runs > 1'", steps),
+        Need::FenceLease
+    );
+}
+
+#[test]
+fn a_duplicate_attempt_in_a_function_needs_a_lock_on_the_job() {
+    let setup = "CREATE TABLE attempt (job int PRIMARY KEY);
+        CREATE FUNCTION claim() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+          PERFORM FROM job WHERE runs = 0;
+          IF FOUND THEN UPDATE job SET runs = 1; INSERT INTO attempt VALUES (1); END IF;
+        END $$";
+    let need = need_of_workers(
+        setup,
+        "event = \"claim.error != ''\"",
+        "{ name = 'claim', sql = 'SELECT claim()' }",
+    );
+    assert_eq!(need, Need::KeepOtherRows);
 }

@@ -131,7 +131,7 @@ impl<'a> Deriver<'a> {
         let name = name.or_else(|| Some(check.statement.table()?.name))?;
         Some(Span {
             check,
-            act: self.history.at(blame.act.event)?,
+            act: self.history.act(blame)?,
             table: self.table(&name)?,
             interference: blame.interference.as_ref().map(|change| change.kind),
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_model::blame::BlamedStatement;
+use rowlock_model::blame::{Blame, BlamedStatement};
 use rowlock_model::call_stack::{Mention, Orm, StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
@@ -195,9 +195,24 @@ impl<'a> History<'a> {
 
     /// Returns the statement that an event has sent or continued.
     pub(super) fn at(&self, event: usize) -> Option<&Sent<'a>> {
-        let actor = &self.violation.schedule.events.get(event)?.actor;
+        self.last_of_session(event, event)
+    }
+
+    /// Returns the statement that has relied on the check of `blame`. If the act is a reported event,
+    /// which belongs to no session, that is the last statement before it in the session of the check.
+    pub(super) fn act(&self, blame: &Blame) -> Option<&Sent<'a>> {
+        let act = blame.act.event;
+        match self.violation.schedule.events.get(act)?.action() {
+            Some(action) if action.is_effect() => self.last_of_session(blame.check.event, act),
+            _ => self.at(act),
+        }
+    }
+
+    /// Returns the last statement that the session of the event `member` has sent up to the event `until`.
+    fn last_of_session(&self, member: usize, until: usize) -> Option<&Sent<'a>> {
+        let actor = &self.violation.schedule.events.get(member)?.actor;
         let mut all = self.statements.iter();
-        all.rfind(|sent| sent.event <= event && *sent.session == **actor)
+        all.rfind(|sent| sent.event <= until && *sent.session == **actor)
     }
 
     /// Iterates over the statements that the process of `sent` sent before `sent`, the most recent

@@ -3,7 +3,8 @@
 
 use rowlock_model::blame::BlameKind;
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
-use rowlock_model::sql_text::fold;
+use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::sql_text::{Statement, fold};
 use rowlock_model::{Dialect, ErrorClass, Outcome};
 use rowlock_oracle::reads_session;
 use rowlock_reports::blame::has_check;
@@ -11,7 +12,7 @@ use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
 use super::history::{History, Sent};
 use super::migration::{Migration, names_any};
-use super::statement::is_row_query;
+use super::statement::{is_row_query, pattern};
 
 /// Returns the unverified advice for a violation. It concerns the migration or the expired lease if
 /// one is involved, and otherwise the first pair of blamed statements: the stale read (`check`) and
@@ -26,12 +27,15 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     if let Some(migration) = Migration::find(history, dialect) {
         return Some(migration.advice());
     }
-    if let Some(advice) = refused_upgrade(history).or_else(|| expired_lease(history)) {
+    if let Some(advice) = refused_upgrade(history)
+        .or_else(|| expired_lease(history))
+        .or_else(|| released_job(history))
+    {
         return Some(advice);
     }
     let blame = history.violation.blame.first()?;
     let check = history.at(blame.check.event)?;
-    let act = history.at(blame.act.event)?;
+    let act = history.act(blame)?;
     // The advice below is for statements that work on rows.
     if act.statement.has_schema_change() && !matches!(act.outcome, Some(Outcome::Done(_))) {
         return None;
@@ -57,18 +61,28 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let is_computed = check.has_rows() && !tests_existence;
     let is_session = |name: &str| reads_session(name, check.outcome);
     let changed = blame.interference.as_ref();
+    // A function that fails returns no rows, whatever its query has found. If it has missed an update,
+    // a duplicate key, such as that of a job's second attempt, is only a symptom.
+    let has_failed_after_finding = is_duplicate
+        && check.event == act.event
+        && changed.is_some_and(|change| change.kind == ChangeKind::Update);
+    let is_one_write = blame.check.event == blame.act.event && !check.statement.writes().is_empty();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
     } else if blame.kind == BlameKind::Interrupted && blame.interference.is_some() {
         Need::ReadWithWrite
     } else if blame.kind == BlameKind::Interrupted {
         Need::WriteTogether
+    } else if has_failed_after_finding {
+        Need::KeepOtherRows
     } else if is_duplicate && is_computed {
         Need::RetryDuplicate
     } else if is_duplicate {
         Need::HandleDuplicate
     } else if !has_check(blame) || table.as_deref().is_some_and(is_session) {
         Need::SharedRow
+    } else if is_one_write && check.statement.skips_locked() {
+        Need::TakeTurns
     } else if !check.has_rows() || changed.is_some_and(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
     } else if check.statement.locking_clause().is_some() && check.transaction.is_none() {
@@ -195,5 +209,73 @@ fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
         table: Some(claim.table.clone()),
         check: history.sender(history.at(claim.step)?),
         act: history.sender(history.at(takeover)?),
+    })
+}
+
+/// Like [`expired_lease`], if no stored deadline shows the end of the lease, as when a maintenance task
+/// has released the job. Among the statements on which the violation depends, two processes claim one job
+/// at different times, another write lies between, and the first process writes again only after the
+/// second claim.
+fn released_job(history: &History<'_>) -> Option<Unchecked> {
+    let violation = history.violation;
+    let is_failure = |event: &Event| {
+        matches!(
+            event.choice,
+            Choice::Crash(_) | Choice::Kill(_) | Choice::LoseConnection(..)
+        )
+    };
+    if violation.schedule.events.iter().any(is_failure) {
+        return None;
+    }
+    let writes = history.statements.iter().filter(|sent| {
+        violation.relevant_events.contains(&sent.event)
+            && sent.has_rows()
+            && !sent.statement.writes().is_empty()
+    });
+    // A claim returns the ID of its job, usually as its first column.
+    let job = |sent: &Sent<'_>| match sent.outcome? {
+        Outcome::Done(result) => result.rows.first()?.first().cloned(),
+        _ => None,
+    };
+    let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
+    let mut claims = writes.clone().filter(|claim| {
+        job(claim).is_some()
+            && violation
+                .blame
+                .iter()
+                .all(|blame| blame.check.event == claim.event)
+    });
+    claims.find_map(|claim| {
+        let is_holder = |sent: &Sent<'_>| sent.process.label == claim.process.label;
+        let late = writes
+            .clone()
+            .find(|sent| sent.event > claim.event && is_holder(sent))?;
+        let takeover = history.alike(claim).find(|other| {
+            (claim.event..late.event).contains(&other.event)
+                && !is_holder(other)
+                && job(other) == job(claim)
+                && violation.schedule.events[claim.event..other.event]
+                    .iter()
+                    .any(is_advance)
+        })?;
+        // The release may be a part of a batch, which `writes` lacks.
+        let mut between = violation
+            .relevant_events
+            .iter()
+            .filter(|at| (claim.event + 1..takeover.event).contains(at));
+        let is_released = between.any(|at| {
+            let sent = violation.schedule.events[*at].statement.iter();
+            let mut parts =
+                sent.flat_map(|sent| Statement::batch(&sent.sql, claim.statement.dialect()));
+            parts.any(|part| {
+                !part.writes().is_empty() && pattern(&part) != pattern(&claim.statement)
+            })
+        });
+        (is_released && late.site != claim.site).then(|| Unchecked {
+            need: Need::FenceLease,
+            table: claim.statement.table().map(|table| table.name),
+            check: history.sender(claim),
+            act: history.sender(takeover),
+        })
     })
 }

@@ -283,6 +283,9 @@ pub enum Need {
     /// The rows that the code reads must not change until the write that relies on them. Unlike
     /// with `KeepRows`, that write may be to other rows, so adding a condition to it may not help.
     KeepOtherRows,
+    /// Only one process at a time may run the statement that is both the check and the act. It skips
+    /// locked rows, so no lock on those rows can make it wait.
+    TakeTurns,
     /// The read locks its rows, but runs outside a transaction. The lock is therefore released
     /// before the write that relies on it, and both need to be in one transaction.
     KeepLock,

@@ -232,6 +232,16 @@ impl Unchecked {
                         .to_owned(),
                 ),
             ),
+            Need::TakeTurns => (
+                "let the processes take turns".to_owned(),
+                format!("in running {check}"),
+                Some(
+                    "It skips the rows that others have locked, and does not see their uncommitted \
+                     changes. For example, at READ COMMITTED, take an advisory lock in an earlier \
+                     statement of the same transaction."
+                        .to_owned(),
+                ),
+            ),
             Need::KeepLock => (
                 "check and write in one transaction".to_owned(),
                 format!("so that the rows of {table} stay locked {span}"),
