@@ -53,7 +53,10 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
 
     rowlock.setup("CREATE TABLE job (id int, done bool)").process(claim, count=2).faults("none")
     rowlock.enqueue("INSERT INTO job VALUES ({n}, false)").at_most_once("once", "job * handled")
-    assert "Check then act: claim-" in rowlock.assert_violated("once").report
+    check, act = rowlock.assert_violated("once").report.split("= check at")[1].split("= act at")
+    assert "SELECT id FROM job WHERE NOT done" in check
+    assert "UPDATE job SET done = true" in act
+    assert "count(*)" not in check + act
 
 
 def test_workers_whose_polls_are_apart_race_without_a_fault(rowlock):

@@ -19,11 +19,12 @@ WORKER = Path(__file__).with_name("outage_worker.py")
 ROWS = "CREATE TABLE job (id int, due timestamptz)"
 
 
-def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS):
+def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS, is_whole=False):
     """Injects a fault at each point, and returns the exit status and the report on one line."""
     command = [find_binary(), "run", f"--rows={rows}"]
     command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
-    command += [f"--faults=delay,{fault}", "--only-series=3", *options]
+    extent = "--budget=12000" if is_whole else "--only-series=3"
+    command += [f"--faults=delay,{fault}", extent, *options]
     command += ["--", sys.executable, worker, trait]
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     return result.returncode, " ".join((result.stdout + result.stderr).split())
@@ -74,9 +75,11 @@ def test_a_late_heartbeat_does_not_rescue_the_job_of_a_live_worker(tmp_path, tra
     ],
 )
 def test_a_pass(tmp_path, fault, trait, note):
-    status, report = sweep(tmp_path, fault, trait)
+    # The workers may never overlap in the few episodes with a shutdown, so those alone are vacuous.
+    status, report = sweep(tmp_path, fault, trait, is_whole=fault == "shutdown")
     assert status == 0, report
     assert "at 3 of 3 points" in report
+    assert "faults at only" not in report
     assert "it is unknown whether" not in report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
