@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
-use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::rewrite::Rewriter;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
@@ -30,6 +29,7 @@ use crate::report::Diagnostic;
 use crate::run::real::Servers;
 use crate::run::suite::SelectedCase;
 use crate::run::{Attempt, Case, CheckOptions, Failure, Observer};
+use crate::simulation::next::keeps_polling;
 use crate::{ErrorClass, Exploration, Limits, Violation};
 
 /// Searches one case, on the simulator or on a real server.
@@ -80,12 +80,10 @@ pub(crate) trait Backend {
 /// Returns whether `found` is the result of workers that never exit, or comes from episodes. No search
 /// can then try a fix in all runs of `case`.
 pub(crate) fn is_of_workers(case: &Case, found: &Exploration) -> bool {
-    let keeps_polling =
-        |leftover: &Leftover| matches!(leftover.kind, LeftoverKind::LaterWakeups(_));
     case.live.enqueue.is_some()
         || case.live.has_first_job
         || found.scope.live.is_some()
-        || found.leftovers.iter().any(keeps_polling)
+        || keeps_polling(found)
 }
 
 /// Returns the number of delays that the violation in `found` needs, if that is more than the one delay

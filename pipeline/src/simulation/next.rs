@@ -119,6 +119,14 @@ fn further_wakeups(found: &Exploration, programs: &ProgramFacts) -> Option<u32> 
     }
 }
 
+/// Returns whether a search has stopped following a worker at the bound on its wake-ups.
+pub(crate) fn keeps_polling(found: &Exploration) -> bool {
+    found
+        .leftovers
+        .iter()
+        .any(|leftover| matches!(leftover.kind, LeftoverKind::LaterWakeups(_)))
+}
+
 /// Returns the kind of the leftover that has made a search incomplete.
 fn obstacle(found: &Exploration) -> Option<LeftoverKind> {
     let first = found.leftovers.iter().find(|l| l.rules_out_holds())?;
@@ -157,11 +165,7 @@ fn later_stages(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
         return stages;
     }
     // No number of steps would finish the search of a worker that keeps polling.
-    let keeps_polling = found
-        .leftovers
-        .iter()
-        .any(|l| matches!(l.kind, LeftoverKind::LaterWakeups(_)));
-    if obstacle(found) == Some(LeftoverKind::Budget) && !keeps_polling {
+    if obstacle(found) == Some(LeftoverKind::Budget) && !keeps_polling(found) {
         stages.push(Next::Resume);
     }
     if programs.has_default_delays

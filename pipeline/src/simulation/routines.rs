@@ -11,7 +11,6 @@ use rowlock_model::Dialect;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::sql_text::{Statement, TableName};
 use rowlock_reports::blame::ROUTINE_PATH_PREFIX;
-use rowlock_scenarios::scenario::SetupStep;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::source::source_frame;
 use rowlock_scenarios::{Case, Scenario, Source};
@@ -26,11 +25,7 @@ pub(super) fn locator(
     let written =
         cases.find(|other| other.variant == case.variant && other.database == case.database);
     let written = written.unwrap_or(case);
-    let steps = written.setup_steps.iter().filter_map(|step| match step {
-        SetupStep::Script(script) => Some(script),
-        SetupStep::Program(_) | SetupStep::Producer { .. } => None,
-    });
-    let scripts = Vec::from_iter(steps.chain(&written.setup).cloned());
+    let scripts = Vec::from_iter(written.setup_scripts().cloned());
     move |statement| frame(&scripts, statement)
 }
 
