@@ -114,6 +114,29 @@ fn every_way_to_reach_a_function_that_is_not_modeled_is_unsupported() {
 }
 
 #[test]
+fn an_overload_or_a_cast_that_is_not_modeled_affects_only_its_own_types() {
+    let db = load(include_str!("schemas/overloads.sql")).unwrap_or_else(|error| panic!("{error}"));
+    check(
+        &db,
+        "SELECT claim(1) => (1,mail,)
+        SELECT id FROM claim(1) => 1
+        SELECT claim(true) => 7
+        SELECT id FROM job WHERE id = '1' AND queue = 'mail' AND id <> 2 => 1
+        SELECT day::text FROM diary => 1
+        SELECT claim(1, 2) => unsupported: function claim
+        SELECT claim(1::int2) => unsupported: function claim
+        SELECT claim(current_date) => unsupported: function claim
+        SELECT 1 = 'a'::text => unsupported: operator =
+        SELECT queue <> 'mail' FROM job => unsupported: operator <>
+        SELECT 'bad'::text::mood => unsupported: cast
+        UPDATE diary SET mood = 'bad'::text => unsupported: cast
+        SELECT count(*) FROM returned('bad') => unsupported: cast
+        SELECT assigned('bad') => unsupported: cast
+        SELECT couple::json FROM couple => unsupported: cast",
+    );
+}
+
+#[test]
 fn a_function_keeps_its_owner_when_it_becomes_a_definer() {
     let db = load(
         "CREATE ROLE reader; CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1';
@@ -295,7 +318,8 @@ fn what_a_client_defines_is_checked_or_unsupported() {
         &load(setup).unwrap_or_else(|error| panic!("{error}")),
         "CREATE FUNCTION f() RETURNS int AS 'library' LANGUAGE c => unsupported: functions in c
          CREATE RULE r AS ON DELETE TO t DO ALSO WITH w AS (SELECT old.a) TABLE w => unsupported: RULE
-         DROP FUNCTION loaded() => unsupported: function loaded
+         DROP FUNCTION loaded(); SELECT loaded('a') => 1
+         DROP FUNCTION loaded(); SELECT loaded() => 42883
          DROP FUNCTION folded => 2BP01
          DROP FUNCTION folded CASCADE => unsupported: CASCADE
          CREATE INDEX ON t (noisy(b)) => 42P17

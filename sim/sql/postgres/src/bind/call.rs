@@ -21,6 +21,7 @@ use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::query::SubqueryKind;
 use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Modifier, RegKind, Type};
+use crate::plan::unmodeled::ObjectKind;
 
 /// Keywords that `sqlparser` takes for the name of a function if a parenthesis follows them.
 const SYNTACTIC_FORMS: [&str; 15] = [
@@ -193,11 +194,7 @@ impl Binder<'_> {
         }
         if !call.is_plain() {
             if call.star {
-                self.depend_on_named(
-                    crate::plan::unmodeled::ObjectKind::Function,
-                    None,
-                    &call.name,
-                );
+                self.depend_on_named(ObjectKind::Function, None, &call.name);
                 return error(
                     "42809",
                     format!(
@@ -339,7 +336,14 @@ impl Binder<'_> {
             candidates.extend(functions::newer_candidates(name));
         }
         candidates.extend(self.user_candidates(schema, name, &types));
-        match resolve_overload(&candidates, &types) {
+        let chosen = resolve_overload(&candidates, &types);
+        self.depend_on_overloads(
+            ObjectKind::Function,
+            (schema, name),
+            &types,
+            chosen.as_ref().ok(),
+        );
+        match chosen {
             Ok(chosen) => self.build_call(&chosen, args, at),
             Err(ambiguous) => {
                 carried_check?;

@@ -268,6 +268,7 @@ impl Binder<'_> {
             },
         };
         check_complexity(ty, at)?;
+        self.depend_on_casts(ty);
         Ok(DeclaredType::from(ty))
     }
 }

@@ -72,11 +72,20 @@ impl Binder<'_> {
         self.dependencies.borrow_mut().push(description.to_string());
     }
 
+    /// Returns the unmodeled functions or operators that a name can refer to.
+    pub(super) fn unmodeled_named(
+        &self,
+        kind: ObjectKind,
+        schema: Option<&str>,
+        name: &str,
+    ) -> impl Iterator<Item = &Arc<Unmodeled>> {
+        let objects = self.catalog.unmodeled().iter();
+        objects.filter(move |o| o.kind == kind && *o.name == *name && self.may_find(schema, o))
+    }
+
     /// Records a dependency on each unmodeled function or operator that a name can refer to.
     pub(super) fn depend_on_named(&self, kind: ObjectKind, schema: Option<&str>, name: &str) {
-        let objects = self.catalog.unmodeled().iter();
-        let objects = objects.filter(|object| self.may_find(schema, object));
-        for object in objects.filter(|o| o.kind == kind && *o.name == *name) {
+        for object in self.unmodeled_named(kind, schema, name) {
             self.depend_on(object);
         }
     }
@@ -91,6 +100,7 @@ impl Binder<'_> {
 
     /// Records that the statement reads the values of a column.
     pub(super) fn depend_on_column(&self, table: &Table, column: &Column) {
+        self.depend_on_casts(column.declared.ty);
         if let Some(reason) = column.unmodeled.as_ref().filter(|_| !column.dropped) {
             self.depend_on(format!("column {}.{} ({reason})", table.name, column.name));
         }

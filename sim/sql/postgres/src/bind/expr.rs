@@ -23,6 +23,7 @@ impl Binder<'_> {
         // Constructs such as `BETWEEN` repeat an operand, so nesting them doubles the plan.
         typed.reserve_copies(2)?;
         super::datatype::check_complexity(typed.ty, typed.at)?;
+        self.depend_on_casts(typed.ty);
         Ok(typed)
     }
 

@@ -76,6 +76,7 @@ mod row;
 mod schema;
 mod select;
 mod set_returning;
+mod signature;
 mod system;
 mod table;
 mod table_function;

@@ -133,7 +133,9 @@ impl Binder<'_> {
             given.push(typed);
         }
         check_notation(args, at)?;
-        self.depend_on_named(ObjectKind::Function, schema, name);
+        // The names of unmodeled parameters are not recorded, so only the number of arguments counts.
+        let untyped = vec![Type::Unknown; args.len()];
+        self.depend_on_overloads(ObjectKind::Function, (schema, name), &untyped, None);
         let routines = self.catalog.routines(schema, name);
         let types = Vec::from_iter(given.iter().map(|typed| typed.ty));
         let overloads = routines.iter();

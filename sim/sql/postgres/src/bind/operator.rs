@@ -9,6 +9,7 @@ use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::routine::RoutineId;
 use crate::plan::types::coerce::{Category, Context, can_coerce, category, is_preferred};
 use crate::plan::types::{Type, citext};
+use crate::plan::unmodeled::ObjectKind;
 
 /// How a resolved operator or function is implemented.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -545,14 +546,17 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         self.resolve_param_type(&mut left);
         self.resolve_param_type(&mut right);
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Operator, None, symbol);
-        super::carried::reject(
-            format_args!("the operator {symbol}"),
-            [left.ty, right.ty],
-            at,
-        )?;
-        if let Some(special) = self.polymorphic_operator(symbol, &left, &right, at)? {
-            return Ok(special);
+        let types = [left.ty, right.ty];
+        let depend = |this: &Self, chosen: Option<&Candidate>| {
+            this.depend_on_overloads(ObjectKind::Operator, (None, symbol), &types, chosen);
+        };
+        super::carried::reject(format_args!("the operator {symbol}"), types, at)?;
+        if let Some(special) = self
+            .polymorphic_operator(symbol, &left, &right, at)
+            .transpose()
+        {
+            depend(self, None);
+            return special;
         }
         let mut candidates = binary_operators(symbol);
         if [left.ty, right.ty]
@@ -564,7 +568,9 @@ impl Binder<'_> {
         if left.ty == Type::Citext || right.ty == Type::Citext {
             candidates.extend(self.citext_operators(symbol, at)?);
         }
-        match resolve_overload(&candidates, &[left.ty, right.ty]) {
+        let chosen = resolve_overload(&candidates, &types);
+        depend(self, chosen.as_ref().ok());
+        match chosen {
             Ok(chosen) => self.build_call(&chosen, vec![left, right], at),
             Err(ambiguous) => {
                 let a = self.type_name(left.ty);

@@ -6,6 +6,7 @@ use rowlock_model::{DbError, ErrorClass, Value};
 use sqlparser::ast;
 
 use super::ddl::bound_ddl;
+use super::signature::may_identify;
 use super::table::NewTable;
 use super::{Binder, BoundStatement};
 use crate::parse::control::{RelationName, TableLockMode};
@@ -14,7 +15,7 @@ use crate::plan::catalog::{Column, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::types::Type;
-use crate::plan::unmodeled::{Events, ObjectKind, Unmodeled};
+use crate::plan::unmodeled::{Events, ObjectKind, Parameter, Unmodeled};
 
 fn no_change() -> Ddl {
     Ddl::Group(Vec::new())
@@ -146,7 +147,13 @@ impl Binder<'_> {
                 _ => None,
             };
         }
-        let object = self.catalog.unmodeled().iter().find(is_named)?;
+        let types = |list: &Vec<Parameter>| Vec::from_iter(list.iter().map(|p| p.ty));
+        let listed = self.parameters_of(outline).as_ref().map(types);
+        let mut named = self.catalog.unmodeled().iter().filter(is_named);
+        let object = named.find(|object| {
+            let recorded = object.parameters.as_ref().map(types);
+            listed.is_none() || recorded.is_none() || listed == recorded
+        })?;
         match outline.verb {
             Verb::Drop if !self.has_modeled(outline) => {
                 Some(Ddl::DropUnmodeled(Arc::clone(object)))
@@ -156,12 +163,16 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns whether a modeled function or type has the name of the outline's object.
+    /// Returns whether the outline's object may be a modeled function or type.
     fn has_modeled(&self, outline: &Outline) -> bool {
         let schema = outline.name.schema.as_deref();
         let name = &*outline.name.name;
         match outline.kind {
-            ObjectKind::Function => !self.catalog.routines(schema, name).is_empty(),
+            ObjectKind::Function => {
+                let parameters = self.parameters_of(outline);
+                let mut routines = self.catalog.routines(schema, name).into_iter();
+                routines.any(|routine| parameters.iter().all(|list| may_identify(list, &routine)))
+            }
             ObjectKind::Type => {
                 self.catalog.enum_type(schema, name).is_some()
                     || self.catalog.domain(schema, name).is_some()
@@ -248,6 +259,13 @@ impl Binder<'_> {
         if outline.kind == ObjectKind::Function {
             let schema = outline.name.schema.clone();
             object.schema = schema.or_else(|| self.catalog.creation_schema());
+        }
+        object.parameters = self.parameters_of(outline);
+        object.is_domain = outline.noun == "domain";
+        if outline.may_replace_conversion {
+            // A cast between two built-in types could affect any statement.
+            let mut types = object.parameters.iter().flatten();
+            object.converts = Some(types.find_map(|parameter| self.user_type(parameter))?);
         }
         object.events = outline.events;
         object.is_row_trigger = outline.is_row_trigger;

@@ -480,7 +480,6 @@ impl Binder<'_> {
         name: &str,
         arg_types: &[Type],
     ) -> Vec<Candidate> {
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, schema, name);
         self.catalog
             .routines(schema, name)
             .iter()
@@ -516,6 +515,9 @@ impl Binder<'_> {
             if let ArgumentType::Declared(declared) = arg.ty {
                 types.push(declared.ty);
             }
+        }
+        for ty in types.iter().copied().chain([routine.result_type(&types)]) {
+            self.depend_on_casts(ty);
         }
         if routine.is_trigger() {
             return error(

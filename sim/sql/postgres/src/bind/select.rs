@@ -22,7 +22,7 @@ use crate::plan::query::{
     Body, Conjunct, Distinct, From, Grouping, OutputColumn, Query, RangeKind, Select, SortKey,
     Source,
 };
-use crate::plan::routine::{Returns, Routine};
+use crate::plan::routine::Returns;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
@@ -236,13 +236,14 @@ impl Binder<'_> {
         !routines.is_empty() && routines.iter().all(|routine| routine.returns_scalar_set())
     }
 
-    /// Returns whether a function is user-defined and returns a set, of scalars or of rows.
-    fn is_user_srf(&self, name: &ast::ObjectName) -> bool {
-        self.split_name(name, 0).is_ok_and(|(schema, name)| {
-            let routines = self.catalog.routines(schema.as_deref(), &name);
-            let returns_set = |routine: &Arc<Routine>| matches!(routine.returns, Returns::Rows(_));
-            !routines.is_empty() && routines.iter().all(returns_set)
-        })
+    /// Returns whether each user-defined function of this name returns a set, of scalars or of rows.
+    fn overloads_return_sets(&self, name: &ast::ObjectName) -> Vec<bool> {
+        let names = self.split_name(name, 0).into_iter();
+        let routines =
+            names.flat_map(|(schema, name)| self.catalog.routines(schema.as_deref(), &name));
+        routines
+            .map(|routine| matches!(routine.returns, Returns::Rows(_)))
+            .collect()
     }
 
     /// Binds an expression of the select list. A set-returning function becomes an additional
@@ -251,9 +252,17 @@ impl Binder<'_> {
         let ast::Expr::Function(f) = tree else {
             return self.expr(tree);
         };
-        let returns_set = self.is_scalar_srf(&f.name) || self.is_user_srf(&f.name);
-        if !returns_set || f.over.is_some() || f.filter.is_some() {
+        let overloads = self.overloads_return_sets(&f.name);
+        let may_return_set = self.is_scalar_srf(&f.name) || overloads.contains(&true);
+        if !may_return_set || f.over.is_some() || f.filter.is_some() {
             return self.expr(tree);
+        }
+        // The types of the arguments choose the overload. One that returns a set is not supported as
+        // an ordinary expression.
+        if overloads.contains(&false)
+            && let Ok(typed) = self.attempt(|this| this.expr(tree))?
+        {
+            return Ok(typed);
         }
         let at = start_offset(tree, self.begin);
         if self.level().context != ExprContext::Targets {

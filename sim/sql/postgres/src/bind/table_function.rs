@@ -12,6 +12,7 @@ use crate::plan::expr::{Expr, SetFunction};
 use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::types::Type;
 use crate::plan::types::composite::RowType;
+use crate::plan::unmodeled::ObjectKind;
 
 /// Classifies a function that converts JSON objects to rows: `Some(true)` if it takes an array of
 /// objects, `Some(false)` if it takes one. Returns `None` for other functions.
@@ -93,6 +94,8 @@ impl Binder<'_> {
                 if let Ok(chosen) = resolve_overload(&user, &types)
                     && matches!(chosen.result, Type::Row(_))
                 {
+                    let name = (schema, function.as_str());
+                    self.depend_on_overloads(ObjectKind::Function, name, &types, Some(&chosen));
                     return self.routine_item(&chosen, bound, ordinality, alias, at);
                 }
                 let call = self.call_in(schema, &function, bound, at)?;

@@ -34,6 +34,7 @@ pub mod procedure;
 pub mod referential;
 pub mod schema;
 mod search_cycle;
+mod signature;
 pub mod tokens;
 pub mod trigger;
 

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use sqlparser::ast::DataType;
 use sqlparser::tokenizer::Token;
 
 use super::control::{RelationName, relation};
+use super::signature;
 use super::tokens::{self, Tokens, is_keyword};
-use crate::plan::unmodeled::{Events, ObjectKind};
+use crate::plan::unmodeled::{Events, ObjectKind, Parameter};
 
 /// What a statement does to its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,10 @@ pub struct Outline {
     pub references: Vec<RelationName>,
     /// All names in the query of a view, which include the relations that it reads.
     pub query_names: Vec<RelationName>,
+    /// The parameters of a function or an operator, or the two types of a cast, if they can be parsed.
+    pub parameters: Option<Vec<Parameter<DataType>>>,
+    /// Whether the object is a cast that may change the result of a statement which is valid without it.
+    pub may_replace_conversion: bool,
     /// Whether the server may well reject the definition, so that only a setup can record it.
     pub is_doubtful: bool,
     /// The command tag.
@@ -130,6 +136,8 @@ pub fn outline(text: &str) -> Option<Outline> {
         leading: None,
         references: Vec::new(),
         query_names: Vec::new(),
+        parameters: None,
+        may_replace_conversion: false,
         is_doubtful: false,
         tag: "",
     };
@@ -280,7 +288,9 @@ impl Outline {
             ObjectKind::Cast if contains(tokens, &["INOUT"]) => return Some(()),
             ObjectKind::Cast => {
                 self.is_doubtful = true;
-                return (!may_replace_conversion(tokens)).then_some(());
+                self.may_replace_conversion = may_replace_conversion(tokens);
+                self.parameters = signature::of_cast(tokens);
+                return Some(());
             }
             ObjectKind::Operator => return self.operator_symbol(tokens),
             ObjectKind::Index if tokens.eat_word("CONCURRENTLY") => return None,
@@ -323,6 +333,7 @@ impl Outline {
             tokens.advance();
         }
         self.name.name = tokens.slice(start, tokens.last_end()).into();
+        self.parameters = signature::of_operator(tokens);
         Some(())
     }
 
@@ -416,6 +427,9 @@ impl Outline {
         if self.verb == Verb::Create && self.noun.ends_with("view") {
             self.query_names = all_names(tokens)?;
             return Some(());
+        }
+        if self.kind == ObjectKind::Function {
+            self.parameters = signature::of_function(tokens, self.noun == "procedure");
         }
         let can_have_index = matches!(self.kind, ObjectKind::Index | ObjectKind::Constraint);
         let is_on_table = can_have_index || self.kind == ObjectKind::Relation;

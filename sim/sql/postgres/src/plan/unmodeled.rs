@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::plan::catalog::RelationId;
+use crate::plan::types::{EnumId, Type};
 
 /// The kind of a database object, which determines the statements that depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +30,14 @@ pub enum ObjectKind {
     /// The expression of a generated column.
     Generated,
     /// A function, procedure or aggregate whose signature or language is not modeled. Every call
-    /// that looks for its name in its schema depends on it.
+    /// for which the server might choose it depends on it.
     Function,
     /// A data type.
     Type,
-    /// An operator. Every use of its symbol depends on it.
+    /// An operator. Every use of its symbol for which the server might choose it depends on it.
     Operator,
-    /// A cast. Statements that would otherwise have a type error depend on it.
+    /// A cast. Statements that would otherwise have a type error depend on it, and so do those that
+    /// use the type in [`Unmodeled::converts`].
     Cast,
     /// An event trigger. Every DDL statement depends on it.
     EventTrigger,
@@ -91,6 +93,62 @@ impl Events {
     };
 }
 
+/// An input parameter of a function or an operator that is not modeled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parameter<T = ParameterType> {
+    /// The declared type, which is an array if the parameter is variadic.
+    pub ty: T,
+    /// Whether a call can omit the parameter.
+    pub has_default: bool,
+    /// Whether the parameter takes all remaining arguments (`VARIADIC`).
+    pub is_variadic: bool,
+}
+
+impl<T> Parameter<T> {
+    /// Returns a parameter that takes exactly one argument.
+    pub fn required(ty: T) -> Parameter<T> {
+        Parameter {
+            ty,
+            has_default: false,
+            is_variadic: false,
+        }
+    }
+}
+
+impl Parameter {
+    /// Returns the type of each argument that the parameter takes.
+    pub fn argument_type(&self) -> ParameterType {
+        match self.ty {
+            ParameterType::Modeled(Type::Array(ty)) if self.is_variadic => {
+                ParameterType::Modeled(*ty)
+            }
+            _ if self.is_variadic => ParameterType::Any,
+            ty => ty,
+        }
+    }
+}
+
+/// The type of a [`Parameter`], as far as the simulator knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ParameterType {
+    /// This type, or a domain over it.
+    Modeled(Type),
+    /// A user-defined type that is not modeled, such as a range. Of the simulator's values, only an
+    /// untyped constant or parameter can become one.
+    Unmodeled,
+    /// A type to which any argument may be converted, such as `anyelement`.
+    Any,
+}
+
+/// Identifies a user-defined type, even after it has been renamed or altered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserType {
+    /// An enum.
+    Enum(EnumId),
+    /// A composite type, or the row type of a table.
+    Row(RelationId),
+}
+
 /// An object that is not modeled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unmodeled {
@@ -117,6 +175,13 @@ pub struct Unmodeled {
     pub sources: Vec<RelationId>,
     /// The schema in which it was created, if it is a function.
     pub schema: Option<Arc<str>>,
+    /// The parameters of a function or an operator, or the two types of a cast, if they are known.
+    pub parameters: Option<Vec<Parameter>>,
+    /// The user-defined type of a cast that can replace one of the server's own conversions, as a cast
+    /// from an enum to `text` does.
+    pub converts: Option<UserType>,
+    /// Whether it is a domain, to which the server converts the values of its base type implicitly.
+    pub is_domain: bool,
 }
 
 impl Unmodeled {
@@ -134,6 +199,9 @@ impl Unmodeled {
             references: Vec::new(),
             sources: Vec::new(),
             schema: None,
+            parameters: None,
+            converts: None,
+            is_domain: false,
         }
     }
 }
