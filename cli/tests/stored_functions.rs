@@ -43,6 +43,7 @@ fn check(setup: &str, sql: &str, format: &str) -> (String, String) {
     fs::write(directory.path().join("t.toml"), scenario).unwrap();
     let mut command = crate::rowlock_command();
     command.args(["check", "t.toml", "--html=t.html", "--format", format]);
+    command.arg("--fixes=auto");
     let output = command.current_dir(&directory).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let html = fs::read_to_string(directory.path().join("t.html")).unwrap();
@@ -79,6 +80,11 @@ fn text_and_html_quote_the_check_and_the_act() {
     ] {
         assert!(text.contains(part), "{part}\n{text}");
     }
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert!(
+        words.contains("at queue.sql:6 and the UPDATE at queue.sql:9"),
+        "{text}"
+    );
     for part in ["queue.sql:6", "queue.sql:9", "called from t.toml:8"] {
         assert!(html.contains(part), "{part}");
     }
@@ -104,6 +110,30 @@ fn dynamic_sql_is_quoted_with_the_assignment_of_its_text() {
     let (text, _) = check(&queue(body), CALL, "human");
     assert!(text.contains("--> queue.sql:8, in claim"), "{text}");
     assert!(text.contains("query := 'WITH next"), "{text}");
+}
+
+#[test]
+fn dynamic_sql_is_not_quoted_with_a_branch_that_may_not_have_run() {
+    let body = "IF n = 1 THEN query := 'SELECT runs FROM job';
+        ELSE query := 'SELECT never_run';
+        END IF;
+        EXECUTE query INTO seen;
+        IF seen = 0 THEN UPDATE job SET runs = runs + 1; END IF;";
+    let (text, _) = check(&queue(body), CALL, "human");
+    assert!(text.contains("EXECUTE query INTO seen"), "{text}");
+    assert!(!text.contains("never_run"), "{text}");
+}
+
+#[test]
+fn the_check_of_a_simple_case_is_at_its_operand() {
+    let body = "CASE (SELECT runs FROM job)
+        WHEN 0 THEN
+          UPDATE job SET runs = runs + 1;
+        ELSE NULL; END CASE;";
+    assert_eq!(
+        lines(&queue(body), CALL)[..2],
+        ["queue.sql:5", "queue.sql:7"]
+    );
 }
 
 #[test]

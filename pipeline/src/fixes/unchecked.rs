@@ -1,13 +1,13 @@
 //! Derives the advice that is shown if a finding has no verified fix. The advice says what the code
 //! must achieve, and is not verified by a search.
 
-use rowlock_model::blame::BlameKind;
+use rowlock_model::blame::{BlameKind, BlamedStatement};
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::sql_text::{Statement, fold};
 use rowlock_model::{Dialect, ErrorClass, Outcome};
 use rowlock_oracle::reads_session;
-use rowlock_reports::blame::has_check;
+use rowlock_reports::blame::{has_check, is_in_routine};
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
 use super::history::{History, Sent};
@@ -66,6 +66,9 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let has_failed_after_finding = is_duplicate
         && check.event == act.event
         && changed.is_some_and(|change| change.kind == ChangeKind::Update);
+    // The result of a call does not show which rows a query inside the function has found.
+    let is_update_in_routine = is_in_routine(history.violation, &blame.check)
+        && changed.is_some_and(|change| change.kind != ChangeKind::Insert);
     let is_one_write = blame.check.event == blame.act.event && !check.statement.writes().is_empty();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
@@ -83,6 +86,8 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         Need::SharedRow
     } else if is_one_write && check.statement.skips_locked() {
         Need::TakeTurns
+    } else if is_update_in_routine {
+        Need::KeepOtherRows
     } else if !check.has_rows() || changed.is_some_and(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
     } else if check.statement.locking_clause().is_some() && check.transaction.is_none() {
@@ -92,11 +97,22 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     } else {
         Need::KeepOtherRows
     };
+    // Unlike a checked fix, advice can be followed inside a stored function.
+    let sender = |sent, blamed: &BlamedStatement| {
+        let mut sender = history.sender(sent);
+        if is_in_routine(history.violation, blamed) {
+            sender.locations = Vec::from_iter(blamed.place.iter().map(ToString::to_string));
+            sender.verb = blamed.verb;
+            sender.step = None;
+            sender.orm = None;
+        }
+        sender
+    };
     Some(Unchecked {
         need,
         table,
-        check: history.sender(check),
-        act: history.sender(act),
+        check: sender(check, &blame.check),
+        act: sender(act, &blame.act),
     })
 }
 
@@ -254,15 +270,15 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
             (claim.event..late.event).contains(&other.event)
                 && !is_holder(other)
                 && job(other) == job(claim)
-                && violation.schedule.events[claim.event..other.event]
-                    .iter()
-                    .any(is_advance)
         })?;
+        // A release that needs no time to pass is a bug of its own, and not the end of a lease.
+        let advance =
+            (claim.event..takeover.event).find(|at| is_advance(&violation.schedule.events[*at]))?;
         // The release may be a part of a batch, which `writes` lacks.
         let mut between = violation
             .relevant_events
             .iter()
-            .filter(|at| (claim.event + 1..takeover.event).contains(at));
+            .filter(|at| (advance..takeover.event).contains(at));
         let is_released = between.any(|at| {
             let sent = violation.schedule.events[*at].statement.iter();
             let mut parts =

@@ -23,7 +23,8 @@ pub struct Fragment {
     /// The bytes of the body from which the text was taken.
     pub span: Range<usize>,
     /// If the text is only the name of a variable or a cursor, the bytes of the body that hold the
-    /// nearest earlier assignment to that variable, or the query of that cursor.
+    /// nearest earlier assignment to that variable, or the query of that cursor. It is `None` if
+    /// that assignment is in a branch, a loop or a block that has ended.
     pub definition: Option<Range<usize>>,
 }
 

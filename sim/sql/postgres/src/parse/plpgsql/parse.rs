@@ -269,10 +269,13 @@ impl BodyParser<'_> {
 
     /// Parses statements up to one of the keywords in `until`, which is not consumed.
     fn statements(&mut self, until: &[&str]) -> Result<Vec<Stmt>, DbError> {
+        let start = self.tokens.position();
         let mut steps = Vec::new();
         loop {
             let word = self.tokens.peek_word();
             if word.as_deref().is_some_and(|w| until.contains(&w)) {
+                // After a branch or a loop, it is unknown whether its assignments have run.
+                self.definitions.retain(|_, span| span.start < start);
                 return Ok(steps);
             }
             if self.tokens.is_end() {
@@ -598,6 +601,7 @@ impl BodyParser<'_> {
                 tokens: &[Token::SemiColon],
             })?)
         };
+        let operand_start = self.last_span.start;
         let mut branches = Vec::new();
         let mut otherwise = None;
         while self.tokens.eat_word("WHEN") {
@@ -609,6 +613,7 @@ impl BodyParser<'_> {
             let condition = match &operand {
                 Some(operand) => {
                     interrupt::reserve(operand.len())?;
+                    self.last_span.start = operand_start;
                     self.fragment(&format!("SELECT ({operand}) IN ({text})"))
                 }
                 None => self.fragment(&format!("SELECT {text}")),
@@ -889,6 +894,11 @@ impl BodyParser<'_> {
             )
             .into(),
         };
+        for target in into.iter().flat_map(|into| &into.targets) {
+            if let Target::Variable(name) = target {
+                self.define(name);
+            }
+        }
         Ok(Stmt::Sql(self.fragment(&text), into))
     }
 
