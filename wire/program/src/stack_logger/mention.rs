@@ -341,7 +341,14 @@ pub(super) fn start_of_call(source: &str, first: u32, line: u32) -> u32 {
         text.starts_with('.') && !text.starts_with("...")
     };
     // The number of brackets that are closed before the call, and opened above the current line.
-    let mut unopened = text.len() - text.trim_start_matches([')', ']', '}']).len();
+    let rest = text.trim_start_matches([')', ']', '}']);
+    // In `} else await run()`, the brace ends an earlier block, and is no part of the call.
+    let ends_block = text.starts_with('}') && rest.trim_start().starts_with(char::is_alphabetic);
+    let mut unopened = if ends_block {
+        0
+    } else {
+        text.len() - rest.len()
+    };
     while unopened > 0 || is_link(at) {
         let is_code = |at: &usize| !without_comments(&lines[*at..=*at]).concat().is_empty();
         let Some(previous) = ((first as usize).saturating_sub(1)..at).rfind(is_code) else {
@@ -689,6 +696,12 @@ mod tests {
         let starts = [1, 2, 5, 6, 7, 8].map(|line| start_of_call(source, 1, line));
         assert_eq!(starts, [3, 2, 3, 6, 3, 3]);
         assert_eq!(start_of_call(source, 8, 8), 8);
+    }
+
+    #[test]
+    fn a_call_in_an_else_does_not_start_at_its_if() {
+        let source = "start()\nif (isSetup) {\n  create()\n} else await work()";
+        assert_eq!(start_of_call(source, 1, 4), 4);
     }
 
     #[test]
