@@ -93,6 +93,16 @@ fn a_poll_after_the_claim_does_not_hide_the_stale_read() {
 }
 
 #[test]
+fn a_poll_on_a_second_connection_is_the_check_of_a_repeated_event() {
+    let worker = shell_command(
+        "SELECT 'unrelated'; reconnect; SELECT n FROM counter ORDER BY n LIMIT 1; poll 3000; \
+         report job :last handled; DELETE FROM counter WHERE n = :last; again",
+    );
+    let found = check(&["--at-most-once=job * handled", "--faults=none"], &worker);
+    assert_reports(&found, 1, &["Check then act"]);
+}
+
+#[test]
 fn advice_names_no_statement_of_an_unrelated_connection() {
     let worker = shell_command(
         "SELECT 'unrelated'; reconnect; UPDATE counter SET due = now() \

@@ -79,3 +79,21 @@ asyncio.run(main())
 """
     report = report_of(tmp_path, worker, "--only-series=2", "--count=1")
     assert "(worker.py:8) probably timed out or was canceled" in report
+
+
+def test_a_job_that_is_released_too_early_shows_both_claims_and_no_race(tmp_path):
+    (tmp_path / "worker.py").write_text(
+        PRELUDE
+        + """\
+db, pooled = (psycopg.connect(URL, autocommit=True) for _ in range(2))
+if pooled.execute("SELECT n FROM counter WHERE n < 0").fetchone():
+    db.execute("UPDATE counter SET n = 0")
+if db.execute("UPDATE counter SET n = -1 WHERE n >= 0").rowcount:
+    handle([1])
+"""
+    )
+    options = ["--at-most-once=job * handled", "--faults=none"]
+    report = rowlock_run(tmp_path, options, sys.executable, "worker.py").stdout
+    marked = [line for line in report.splitlines() if line.startswith("●")]
+    assert sum("SET n = -1" in line for line in marked) == 2, report
+    assert "Check then act" not in report

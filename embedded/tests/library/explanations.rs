@@ -390,6 +390,26 @@ In this run, worker-1 crashed in step 4.
 }
 
 #[test]
+fn a_lease_without_a_stored_deadline_expires_in_a_claim_with_a_limit() {
+    let text = "title = 't'
+        databases = ['postgres']
+        bounds = { clock = 1 }
+        setup = '''
+        CREATE TABLE job (id int PRIMARY KEY, since timestamptz, runs int);
+        INSERT INTO job VALUES (1, NULL, 0);'''
+        never = [{ name = 'p', sql = 'SELECT id FROM job WHERE runs > 1' }]
+        [[process]]
+        name = 'worker'
+        count = 2
+        [[process.step]]
+        sql = '''UPDATE job SET since = now(), runs = runs + 1 WHERE id = (SELECT id FROM job
+          WHERE since IS NULL OR since < now() - interval '30 s' ORDER BY id LIMIT 1 FOR UPDATE)'''";
+    let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
+    let found = explore(&scenario, &scenario.cases[0]).unwrap();
+    assert_eq!(pattern(&found), Some("expired lease"));
+}
+
+#[test]
 fn a_worker_can_lose_its_lease_to_itself() {
     let twice = |search: &str| {
         let round = |name: &str| {

@@ -5,6 +5,7 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_model::cause::Cause;
 use rowlock_model::finding::Finding;
 use rowlock_model::observed::WindowStart;
+use rowlock_model::schedule::SessionId;
 use rowlock_model::verdict::{Exploration, Remainder, Violation};
 use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
@@ -157,6 +158,21 @@ impl GlobalState {
         }
     }
 
+    /// Returns the server's ID and the label of each session.
+    fn session_labels(&self) -> Vec<(SessionId, String)> {
+        let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
+        (0..self.state.connections.len()).map(label).collect()
+    }
+
+    /// Records that the next step advances the clock.
+    pub(crate) fn record_advance(&self, recorder: &mut Recorder) {
+        if std::mem::take(&mut recorder.has_new_write) {
+            let step = recorder.states.len().saturating_sub(1);
+            let copy = without_sessions(&self.db, &self.session_labels());
+            recorder.before_advances.push((step, copy));
+        }
+    }
+
     /// Adds the trace of the run that led to the current state, and the events on which its
     /// violation depends, to `replayed`. The caller must then undo the run.
     pub(crate) fn finish_recording(
@@ -175,8 +191,7 @@ impl GlobalState {
             .violation
             .as_ref()
             .map(|(property, _)| self.property_input(property, checks, &replayed.relevant_events));
-        let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
-        let sessions = Vec::from_iter((0..self.state.connections.len()).map(label));
+        let sessions = self.session_labels();
         let last = without_sessions(&self.db, &sessions);
         let marks = std::mem::take(&mut recorder.marks);
         let rerun = replayed.violation.as_ref().map(|(property, _)| Rerun {

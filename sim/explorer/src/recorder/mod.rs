@@ -39,7 +39,11 @@ pub struct Recorder {
     deadlock: Option<ServerState>,
     /// The server before the first step, if a violation is to be explained.
     initial: Option<BoxedEngine>,
+    /// See [`Accesses::before_advances`].
+    before_advances: Vec<(usize, BoxedEngine)>,
     history: History,
+    /// Whether a row has been written since the clock last advanced.
+    has_new_write: bool,
     /// Whether rows were changed by an operation that the server does not trace. The history may
     /// then contain false dependencies.
     is_history_incomplete: bool,
@@ -65,6 +69,7 @@ impl Recorder {
     pub fn add_events(&mut self, events: &[(SessionId, TraceEvent)]) {
         let step = self.states.len().saturating_sub(1);
         for (_, event) in events {
+            self.has_new_write |= matches!(event, TraceEvent::Write { .. });
             match event {
                 TraceEvent::Scan(scan) => _ = self.accessed_tables.insert(scan.table),
                 TraceEvent::Read { table, .. } | TraceEvent::Write { table, .. } => {
@@ -147,9 +152,15 @@ impl Recorder {
             .map(|((input, mut rerun), initial)| {
                 let server = Server::Simulated([initial, &last]);
                 let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
+                log.before_advances = self.before_advances;
                 let steps_of_jobs = cause::focus(&input, &trace, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
                 let mut found = cause::derive(&input, self.evidence, &trace, &log, simulated);
+                if steps_of_jobs.is_empty() && found.cause.pattern.is_none() {
+                    found
+                        .steps
+                        .extend(cause::history_of_shared_rows(&input, &trace, &log));
+                }
                 found.steps.extend(steps_of_jobs);
                 let inner = |blame| self.routines.find(blame, &found.cause, &log);
                 found.inner_blame = found.blame.iter().map(inner).collect();

@@ -15,6 +15,7 @@ use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::verdict::Limits;
 use rowlock_model::{Outcome, Property, Row};
 
+use super::cause::is_same_sender;
 use super::tables::join_updates;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::runtime::response_outcome;
@@ -91,7 +92,7 @@ impl Rerun<'_> {
         let first = events.iter().rposition(is_disturbed).map_or(0, |at| at + 1);
         let sends = |step: &usize| {
             let event = &events[*step];
-            event.actor == events[last].actor
+            is_same_sender(event, &events[last])
                 && event.statement.is_some()
                 && event.action().is_none()
                 && !local.contains(step)

@@ -194,6 +194,9 @@ impl GlobalState {
             }
             if let Some(recorder) = &mut recorder {
                 recorder.marks.push(self.mark());
+                if matches!(choice, Choice::Advance(1..)) {
+                    self.record_advance(recorder);
+                }
             }
             let committed = self.db.committed_version();
             let preempted = choice.as_run().zip(*point);

@@ -66,6 +66,9 @@ pub(in crate::recorder) struct Accesses<'a> {
     /// The server's time in each state of the run, in microseconds since 1970.
     pub(super) times: &'a [i64],
     server: Server<'a>,
+    /// Copies of the simulated server without sessions, from just before the first advance of the clock
+    /// after each write. Each comes with the step of that advance.
+    pub(in crate::recorder) before_advances: Vec<(usize, BoxedEngine)>,
     /// The writes that were not rolled back, in the order of their steps.
     pub(super) writes: Vec<Write<'a>>,
     pub(super) reads: Vec<Read<'a>>,
@@ -109,6 +112,7 @@ impl<'a> Accesses<'a> {
             server,
             writes: writes(history),
             reads: reads(history, events),
+            before_advances: Vec::new(),
             reflections: RefCell::default(),
         };
         if log.reads.len().saturating_mul(log.writes.len()) > MAX_PAIRS {

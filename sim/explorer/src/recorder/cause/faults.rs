@@ -1,7 +1,6 @@
 //! Explains a violation by a crash, a lost reply or a lease that expired.
 
-use std::collections::BTreeSet;
-
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Value;
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
@@ -9,6 +8,7 @@ use rowlock_model::schedule::{Choice, Event, Loss};
 
 use super::accesses::{Accesses, Target, Write};
 use super::{Derivation, Effects, process};
+use crate::recorder::tables::trace_and_commit;
 
 /// How far in the future a stored timestamp must be to count as a deadline, in microseconds. A
 /// smaller difference may only mean that the program's clock is ahead of the server's.
@@ -85,8 +85,11 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
             .iter()
             .filter(|at| (claim.step..takeover.step).contains(at));
         let passing = between.clone().find(|at| passes_deadline(claim, **at, log));
-        let advance =
-            passing.or_else(|| between.rfind(|_| matches_only_later(claim, takeover, log)));
+        let advance = passing.or_else(|| {
+            between
+                .next_back()
+                .filter(|_| has_effect && matches_only_later(claim, takeover, log))
+        });
         // If a process claims its own row again, that explains the violation only if no other
         // process contributes to it after the first claim.
         let is_takeover = || {
@@ -137,25 +140,30 @@ fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> boo
 }
 
 /// Returns whether a claimed row became available again only because time passed. That is so if
-/// `claim` and `takeover` are the same statement, and the claimed row did not match its condition
-/// at the time of the claim, but did at the takeover. This detects an expired lease however its
-/// deadline is stored.
+/// `claim` and `takeover` are the same statement, which leaves the claimed row alone on a copy of the
+/// server from after the claim, but writes it once the clock of that copy has advanced. This detects
+/// an expired lease however its deadline is stored, and also inside a stored function.
 fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_>) -> bool {
-    let matches = |write: &Write<'_>| {
-        let results = log.scans(write.step, claim.table);
-        let results = results.map(|scan| claim.new.and_then(|row| scan.condition.evaluate(row)));
-        BTreeSet::from_iter(results.map(|result| result.is_some()))
-    };
     let Some((first, second)) = log.statement(claim.step).zip(log.statement(takeover.step)) else {
         return false;
+    };
+    let mut copies = log.before_advances.iter();
+    let Some((_, claimed)) = copies.find(|(at, _)| (claim.step..takeover.step).contains(at)) else {
+        return false;
+    };
+    let writes_row = |statement, micros: i64| {
+        let mut db = claimed.clone();
+        db.set_now_micros(micros);
+        let (_, events) = trace_and_commit(&mut db, statement)?;
+        Some(events.iter().any(|event| matches!(event, TraceEvent::Write { old: Some(row), .. } if log.is_version_of(claim, row))))
     };
     // If an integer argument differs, such as a version number, that may be why the row matches,
     // and not the time.
     let mut args = first.args.iter().zip(&second.args);
     first.sql == second.sql
         && args.all(|(a, b)| a.as_int() == b.as_int())
-        && matches(claim).contains(&false)
-        && matches(takeover) == BTreeSet::from([true])
+        && writes_row(first, claimed.now_micros()) == Some(false)
+        && writes_row(second, log.times[takeover.step]) == Some(true)
 }
 
 /// Adds a fact for each fault, clock advance and server timeout of the run that `facts` does not

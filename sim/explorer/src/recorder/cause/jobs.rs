@@ -17,7 +17,7 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{Outcome, Row};
 
 use super::accesses::{Accesses, Target};
-use super::{Evidence, PropertyInput, find_effects, process, start_of};
+use super::{Evidence, PropertyInput, find_effects, is_report, process, start_of};
 use crate::state::history::Scan;
 
 /// The number of steps that a report shows from the beginning and from the end of a job's history
@@ -75,6 +75,33 @@ pub(in crate::recorder) fn focus(
         log.writes.retain(|write| !is_other(write.chain));
     }
     history
+}
+
+/// Like [`focus`], for a job that existed before the run, and whose event has been reported more than
+/// once. The rows of that job are taken to be those which every reporting process has written.
+pub(in crate::recorder) fn history_of_shared_rows(
+    input: &PropertyInput,
+    trace: &Trace,
+    log: &Accesses<'_>,
+) -> Vec<usize> {
+    let reports = match input {
+        PropertyInput::Steps(steps) if steps.len() > 1 => steps,
+        _ => return Vec::new(),
+    };
+    let is_written_before = |chain: usize, report: usize| {
+        let event = &log.events[report];
+        is_report(event)
+            && log.writes.iter().any(|write| {
+                write.chain == chain
+                    && write.step < report
+                    && process(&log.events[write.step]) == process(event)
+            })
+    };
+    let chains = log.writes.iter().map(|write| write.chain);
+    let shared = chains.filter(|chain| reports.iter().all(|at| is_written_before(*chain, *at)));
+    let job = 0;
+    let jobs = Jobs::follow(log, trace, shared.map(|chain| (chain, job)).collect());
+    jobs.history(&BTreeSet::from([job]))
 }
 
 fn added_job(event: &Event) -> Option<Job> {
@@ -322,7 +349,8 @@ impl<'a> Jobs<'a> {
 
     /// Returns the steps that concern any of `jobs`, shortened for a report. A step is omitted if
     /// it repeats an earlier one with the same result and none of these steps has written in
-    /// between. If the list is still long, only its beginning and its end are kept.
+    /// between. If the list is still long, only its beginning and its end are kept, and the first
+    /// step in which each statement has found or written a row.
     fn history(&self, jobs: &BTreeSet<Job>) -> Vec<usize> {
         let events = self.log.events;
         let own = self.steps.iter().filter(|(_, job)| jobs.contains(job));
@@ -341,7 +369,13 @@ impl<'a> Jobs<'a> {
             }
         }
         if steps.len() > 2 * STEPS_PER_END {
-            steps.drain(STEPS_PER_END..steps.len() - STEPS_PER_END);
+            let middle = steps[STEPS_PER_END]..steps[steps.len() - STEPS_PER_END];
+            let mut seen = BTreeSet::new();
+            steps.retain(|step| {
+let sql = self.log.statement(*step).map(|sent| &sent.sql);
+let has_rows = matches!(&events[*step].outcome, Some(Outcome::Done(result)) if result.affected > 0 || !result.rows.is_empty());
+(has_rows && seen.insert(sql)) || !middle.contains(step)
+});
         }
         steps
     }

@@ -50,7 +50,7 @@ use rowlock_oracle::Differences;
 
 use self::accesses::Write;
 pub(super) use self::accesses::{Accesses, Server};
-pub(super) use self::jobs::focus;
+pub(super) use self::jobs::{focus, history_of_shared_rows};
 pub(crate) use self::routines::InnerBlame;
 pub(super) use self::routines::RoutineLog;
 use super::reorder::Rerun;
@@ -409,10 +409,24 @@ fn error_class(event: &Event) -> Option<ErrorClass> {
     }
 }
 
-/// Returns the label of the process that takes a step. An event has the label of its session, such
-/// as `worker-1/2` for the second session of `worker-1`, so the suffix is removed.
+/// Returns the label of the process that takes a step.
 fn process(event: &Event) -> &str {
-    event.actor.split('/').next().unwrap_or_default()
+    process_of_session(&event.actor)
+}
+
+/// Returns the label of the process that has a session, such as `worker-1` for `worker-1/2`.
+fn process_of_session(label: &str) -> &str {
+    label.split('/').next().unwrap_or_default()
+}
+
+/// Returns whether `step` may come from the same session as `effect`. An event that a program reports
+/// has no session, so it may come from any session of its process.
+pub(super) fn is_same_sender(step: &Event, effect: &Event) -> bool {
+    step.actor == effect.actor || (is_report(effect) && process(step) == process(effect))
+}
+
+fn is_report(event: &Event) -> bool {
+    matches!(event.action(), Some(ClientAction::Report(_)))
 }
 
 /// Returns the step that sent the statement which `step` continues, or else `step`.

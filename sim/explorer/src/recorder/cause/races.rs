@@ -16,7 +16,10 @@ use rowlock_oracle::windows::may_be_check;
 
 use super::accesses::{Accesses, Read, Target, Write};
 use super::blame::searched_columns;
-use super::{Derivation, Effects, error_class, faults, process, start_of};
+use super::{
+    Derivation, Effects, error_class, faults, is_report, is_same_sender, process,
+    process_of_session, start_of,
+};
 use crate::property::adya::{DependencyKind, Edge};
 use crate::recorder::reorder::{Reordering, SeenWrite};
 use crate::state::history::TransactionStatus;
@@ -421,7 +424,16 @@ fn weigh<'a>(
     // Races between processes are tried first, and then races between sessions. The latter covers
     // one server process that handles several requests at the same time.
     let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
-    let mut searches = parties.into_iter().map(|party| {
+    // A race within one process cannot explain why another process has reported an event too. Its
+    // sessions may just be connections of a pool, which one thread uses in turn.
+    let examined = effects.steps.iter().map(|step| &log.events[*step]);
+    let reporters = BTreeSet::from_iter(examined.filter(|event| is_report(event)).map(process));
+    let kinds = if reporters.len() > 1 {
+        1
+    } else {
+        parties.len()
+    };
+    let mut searches = parties.into_iter().take(kinds).map(|party| {
         let search = Search {
             log,
             effects,
@@ -698,7 +710,13 @@ fn preceded(
     effects: &Effects<'_>,
     log: &Accesses<'_>,
 ) -> Option<Derivation> {
-    let is_writers = |step: usize| log.events[step].actor == write.actor;
+    // A worker may check, report and write on different connections of its pool.
+    let writer = process_of_session(&write.actor);
+    let is_writers = |step: usize| {
+        let event = &log.events[step];
+        event.actor == write.actor
+            || (process(event) == writer && process(&log.events[read]) != writer)
+    };
     let is_made =
         |made: &Write<'_>| made.table == write.table && made.step > read && is_writers(made.step);
     // A statement that changes the table has checked it and acted at once.
@@ -767,9 +785,7 @@ impl<'a> Search<'a, '_> {
     /// that a program reports has no session, so it may belong to any session of its process.
     fn may_take(&self, step: usize, own: usize) -> bool {
         let events = self.log.events;
-        let is_report = matches!(events[step].action(), Some(ClientAction::Report(_)));
-        self.party(step) == self.party(own)
-            || (is_report && process(&events[step]) == process(&events[own]))
+        self.party(step) == self.party(own) || is_same_sender(&events[own], &events[step])
     }
 
     /// Returns the possible explanations of the violation. Each starts with a stale read whose
