@@ -44,7 +44,7 @@ impl Check<'_> {
             );
         }
         // The episode that has found the violation may have overdrawn the budget.
-        let _allowance = Allowance::part(self.meter.left_with_overdraft());
+        let allowance = Allowance::part(self.meter.left_with_overdraft());
         let mut attempt = match &saved.finder {
             Finder::Search {
                 wakeups,
@@ -81,6 +81,7 @@ impl Check<'_> {
                 Rejected::Statement.with(CaseOutcome::Unsupported(problem))
             }
         };
+        drop(allowance);
         if let Some(found) = attempt.found_mut() {
             found.counts.steps = self.meter.used();
         }
