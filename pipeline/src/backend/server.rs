@@ -416,7 +416,11 @@ impl<'a> Server<'a> {
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();
         let has_passed = found.verdict_without_violations().holds_or_lacks_subject();
-        if let Some(race) = inner_race.filter(|_| has_passed && self.wants_preemptions()) {
+        // Otherwise the user would raise the budget in the hope of reaching that race.
+        let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
+        if let Some(race) =
+            inner_race.filter(|_| (has_passed || is_incomplete) && self.wants_preemptions())
+        {
             // If the search moved here from the simulator, which would have explored this race, the
             // result is incomplete. A user who asked for a real server has accepted that limit, and
             // only gets a note.

@@ -127,7 +127,10 @@ impl Stop {
                 "`{name}` hangs or keeps sleeping (program timeout of {:?})",
                 limits.timeout
             ))
-            .hint(MUST_EXIT),
+            .hint(
+                "look for a loop that never waits, or for a wait on another service; without \
+                 virtual time, a program must also exit when its work is done",
+            ),
             Stop::ServerHangs(state) => because(&format!(
                 "`{name}` {} (program timeout of {:?})",
                 state.describe_hang(),
