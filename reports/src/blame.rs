@@ -343,7 +343,7 @@ pub(crate) fn needs_history(violation: &Violation) -> bool {
             fact,
             Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
         )
-    }) || explain::is_of_workers(&Frame::from_events(&violation.schedule.events))
+    }) || explain::is_episode(&Frame::from_events(&violation.schedule.events))
 }
 
 impl BlameView {

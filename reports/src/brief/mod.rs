@@ -31,7 +31,7 @@ use crate::blame::{
     short_answers,
 };
 use crate::excerpt::Excerpt;
-use crate::explain::{Explanation, OldSnapshot, is_of_workers, is_same_version, process};
+use crate::explain::{Explanation, OldSnapshot, is_episode, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
 use crate::shorten::{
@@ -165,7 +165,7 @@ fn listed_counterexample(
     let mut marked = BTreeSet::from_iter(violation.relevant_events.iter().copied());
     marked.extend(settings(events, &marked));
     // A step can matter in a way that the analysis has missed, so all steps are shown if they fit.
-    let is_unfolded = ((is_quiet && !is_of_workers(&frames)) || shown.len() == events.len())
+    let is_unfolded = ((is_quiet && !is_episode(&frames)) || shown.len() == events.len())
         && (1..events.len()).contains(&marked.len())
         && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
     let mut lines = if is_unfolded {
@@ -275,7 +275,7 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     let is_unexplained = cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial);
     // In a run of workers that never exit, the relevant steps already include the history of the
     // job, and nearly all other steps are polls. So those runs do not get the notable steps.
-    if is_unexplained && (shown.is_empty() || !is_of_workers(&Frame::from_events(events))) {
+    if is_unexplained && (shown.is_empty() || !is_episode(&Frame::from_events(events))) {
         shown.extend(notable);
         // A step with a name comes from the user's scenario file, so it is not one of the
         // statements with which a driver sets up its connection.

@@ -130,9 +130,9 @@ pub(crate) fn process(label: &str) -> &str {
     label.split('/').next().unwrap_or(label)
 }
 
-/// Returns whether a run is one of workers that never exit. Such a run is recognized by its first
+/// Returns whether a run is an episode of workers. Such a run is recognized by its first
 /// event other than a clock advance, which is the start of a program.
-pub(crate) fn is_of_workers<'a>(frames: impl IntoIterator<Item = &'a Frame>) -> bool {
+pub(crate) fn is_episode<'a>(frames: impl IntoIterator<Item = &'a Frame>) -> bool {
     let mut frames = frames.into_iter();
     let first = frames.find(|frame| !matches!(frame.kind, EventKind::Advance(_)));
     first
@@ -393,7 +393,7 @@ impl Narrator<'_> {
             // The sentence gives the total time instead of blaming a single advance.
             Fact::Expired {
                 claim, takeover, ..
-            } if is_of_workers(self.frames.iter().copied()) => phrase![
+            } if is_episode(self.frames.iter().copied()) => phrase![
                 by_author(claim),
                 ". Its deadline passed, and ",
                 self.takeover(claim.step, *takeover),
