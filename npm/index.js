@@ -163,7 +163,10 @@ function testCommand() {
 function checkName(program, cwd, words) {
   const subject = words.filter((word) => !/^--(confirm$|budget=|max-time=|seed=|search-first$|expects-pass$)/.test(word));
   const text = [cwd, ...subject, ...program].join("\n").replaceAll(process.execPath, "node").replaceAll(process.cwd(), ".");
-  return `check ${createHash("sha256").update(text).digest("hex").slice(0, 8)}`;
+  // `mkdtemp` ends the name of a directory with six random characters.
+  const parts = text.split(os.tmpdir() + path.sep);
+  const stable = parts.map((part, at) => (at > 0 ? part.replace(/^([^/\n]*)\w{6}(?=[/\n]|$)/, "$1") : part)).join("");
+  return `check ${createHash("sha256").update(stable).digest("hex").slice(0, 8)}`;
 }
 
 function makeResult(objects, diagnostics, htmlReport) {

@@ -33,7 +33,11 @@ test("a race fails assertHolds with the counterexample", async () => {
 test("a failure is saved, tried first, and replayed", async () => {
   const directory = mkdtempSync(join(tmpdir(), "regressions-"));
   const options = { ...claim, html: join(directory, "report.html"), env: { ROWLOCK_REGRESSIONS: directory } };
-  const { message } = await assertHolds(options).catch((error) => error);
+  // The program ignores its last argument, which stands for a new temporary directory in each run.
+  const withPath = (suffix) => [...claim.command, join(tmpdir(), `data-${suffix}`)];
+  const { message } = await assertHolds({ ...options, command: withPath("aB3dE5") }).catch((error) => error);
+  options.command = withPath("Zy9xW7");
+  assert.doesNotMatch(message, /-v shows/);
   await assert.rejects(assertNoViolation(options), /its order still fails/);
   const [, file] = message.match(/\nreplay it: ROWLOCK_REPLAY='?(.*\.schedule)/);
   const { report } = await check({ ...options, env: { ROWLOCK_REPLAY: file } });

@@ -46,7 +46,7 @@ def test_a_failure_shows_the_report(rowlock, tmp_path):
         two(rowlock, read_then_write).html(page).assert_holds()
     message = str(failure.value)
     assert message.startswith("expected holds, found violated: an increment is lost\n")
-    for part in ["read_then_write-2", "SELECT n FROM counter", "read 0"]:
+    for part in ["read_then_write-2", "SELECT n FROM counter", "read 0", "^^^ act:"]:
         assert part in message
     assert message.endswith(f"HTML report: {page}") and message.count("HTML report") == 1
     for part in ["an increment is lost", "read_then_write-2", "read 0"]:

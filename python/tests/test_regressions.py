@@ -43,7 +43,10 @@ def test_a_failure_is_tried_first_but_proves_nothing(database, tmp_path, monkeyp
             new_run(tmp_path, database, False).assert_holds()
     [file] = (tmp_path / "rowlock-regressions").iterdir()
     assert "counter" not in file.read_text()
-    assert "no longer fails" in new_run(tmp_path, database, True).assert_holds().report
+    fixed, notices = new_run(tmp_path, database, True), []
+    fixed._announce_notice = notices.append
+    assert "no longer fails" in fixed.assert_holds().report
+    assert any("no longer fails" in text for text in notices)
 
     variable, *command = shlex.split(report.partition("replay it: ")[2].splitlines()[0])
     assert command == ["pytest", request.node.nodeid]

@@ -719,7 +719,9 @@ struct CounterexampleObject<'a> {
 pub fn counterexample(report: &CaseReport, options: &crate::RenderOptions) -> Option<String> {
     let case = &report.case;
     let violation = report.violation()?;
-    let mut body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, "-v", options);
+    // This text appears in a failed test, where `-v` is an option of the test runner.
+    let full = "the report in HTML (--html)";
+    let mut body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, full, options);
     let further = report.result()?.further_findings().into_iter();
     let further = further.map(|text| detail::paragraph(&text, Style::new(), options) + "\n");
     let table = faults::lines(&report.exploration()?.faults).into_iter();

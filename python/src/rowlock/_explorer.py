@@ -72,6 +72,7 @@ class Explorer:
         self._hooks: list[Callable[[], object]] = []
         # pytest hides the output of a test that passes, so the fixture shows such a pass itself.
         self._announce_partial_pass: Callable[[str], object] = lambda claim: None
+        self._announce_notice: Callable[[str], object] = lambda text: None
 
     def setup(self, sql: str | os.PathLike[str]) -> Explorer:
         """Appends SQL, or the file at a `Path`, to the script that creates the initial state."""
@@ -399,17 +400,21 @@ class Explorer:
             file = Path(temporary, file_stem(self._title) + ".toml")
             report = Path(temporary, "report.html")
             file.write_text(self._scenario(socket, **defaults), encoding="utf-8")
-            command = [str(binary), "check", file.name, *self._arguments]
+            command = [str(binary), "check", str(file), *self._arguments]
             command += ["--allow-programs", "--python-test", "--draw", f"--html={report}"]
             command += [f"--project={self._project}", f"--test-name={check_name}"]
             command += ["--expects-pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
-                run = server.run([*command, "--format=json", *confirm], file.parent)
+                # Rowlock quotes only the source files of the project in which it runs.
+                run = server.run([*command, "--format=json", *confirm], self._project)
             objects = parse_objects(run.stdout)
+            for text in objects["notices"]:
+                self._announce_notice(text)
             # `rowlock` prints the temporary path of the HTML report, which is about to be removed.
             stderr = run.stderr.replace(f"HTML report: {report}\n", "")
+            stderr = stderr.replace(str(file), file.name)
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
             has_finding = objects["case"]["verdict"] in ("violated", "review")

@@ -89,10 +89,12 @@ class Result:
 def parse_objects(output: str) -> dict[str, Any]:
     """Parses the JSON lines that ``rowlock check`` has printed, and returns them by ``type``.
 
+    The key ``notices`` has the text of all notices, such as one about a regression file.
+
     Raises:
         RowlockError: If they have results for several databases, isolation levels or variants.
     """
-    objects: dict[str, Any] = {}
+    objects: dict[str, Any] = {"notices": []}
     for each in map(json.loads, filter(None, output.split("\n"))):
         if each["type"] == "case" and "case" in objects:
             raise RowlockError(
@@ -100,6 +102,8 @@ def parse_objects(output: str) -> dict[str, Any]:
                 "database and one isolation level"
             )
         objects[each["type"]] = each
+        if each["type"] == "notice":
+            objects["notices"].append(_CONTROL_CHARACTER.sub("\ufffd", each["text"]))
     return objects
 
 

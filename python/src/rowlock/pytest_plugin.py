@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 # The name of a property of a test's report. Unlike a variable, it also arrives from xdist workers.
 _PARTIAL_PASS = "rowlock_no_violation"
+_NOTICE = "rowlock_notice"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -51,15 +52,20 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
-    claims = [
-        f"{report.nodeid}: {claim}"
-        for report in terminalreporter.stats.get("passed", ())
-        for name, claim in getattr(report, "user_properties", ())
-        if name == _PARTIAL_PASS
-    ]
-    if claims:
-        terminalreporter.section("Rowlock checked only some of the runs")
-        terminalreporter.line("\n\n".join(claims))
+    headings = {
+        _NOTICE: "Notices from Rowlock",
+        _PARTIAL_PASS: "Rowlock checked only some of the runs",
+    }
+    for kind, heading in headings.items():
+        texts = [
+            f"{report.nodeid}: {text}"
+            for report in terminalreporter.stats.get("passed", ())
+            for name, text in getattr(report, "user_properties", ())
+            if name == kind
+        ]
+        if texts:
+            terminalreporter.section(heading)
+            terminalreporter.line("\n\n".join(texts))
 
 
 @pytest.fixture
@@ -71,6 +77,7 @@ def rowlock(request: pytest.FixtureRequest) -> Explorer:
     explorer = Explorer(request.node.name, config.rootpath)
     properties = request.node.user_properties
     explorer._announce_partial_pass = lambda claim: properties.append((_PARTIAL_PASS, claim))
+    explorer._announce_notice = lambda text: properties.append((_NOTICE, text))
     for path in config.getoption("rowlock_baseline") or ():
         explorer.baseline(config.invocation_params.dir / path)
     for level in config.getoption("rowlock_fail_on") or ():

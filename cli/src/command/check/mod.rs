@@ -107,7 +107,9 @@ pub(super) fn report(
     interrupt::install_handler();
     let all = suite.case_count();
     let mut progress = ProgressBar::new(output, all);
-    if let origin @ (Origin::RustTest | Origin::NodeTest) = config.options.origin {
+    if let origin @ (Origin::RustTest | Origin::PythonTest | Origin::NodeTest) =
+        config.options.origin
+    {
         progress.use_json_notices(origin == Origin::RustTest);
     }
     let mut reporter = reporter::for_format(suite.files(), config, output);
