@@ -132,6 +132,9 @@ fn an_overload_or_a_cast_that_is_not_modeled_affects_only_its_own_types() {
         UPDATE diary SET mood = 'bad'::text => unsupported: cast
         SELECT count(*) FROM returned('bad') => unsupported: cast
         SELECT assigned('bad') => unsupported: cast
+        SELECT rate(1, 'x'::text) => unsupported: cast
+        SELECT pay(total, 1) FROM bill => unsupported: function pay
+        SELECT retry(1) => unsupported: function retry
         SELECT couple::json FROM couple => unsupported: cast",
     );
 }

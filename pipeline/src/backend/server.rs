@@ -416,7 +416,7 @@ impl<'a> Server<'a> {
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();
         let has_passed = found.verdict_without_violations().holds_or_lacks_subject();
-        // Otherwise the user would raise the budget in the hope of reaching that race.
+        // An incomplete search mentions the race too, because a larger budget cannot reach it.
         let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
         if let Some(race) =
             inner_race.filter(|_| (has_passed || is_incomplete) && self.wants_preemptions())

@@ -53,7 +53,8 @@ class Explorer:
         """Creates an explorer without processes.
 
         `title` names the check in reports. `project` is the directory in which Rowlock looks for
-        its settings, and for the accepted findings in ``rowlock-baseline.txt``.
+        its settings, and for the accepted findings in ``rowlock-baseline.txt``. Reports quote only
+        the source files of that project.
         """
         self._title = title
         self._project = Path(project).absolute()
@@ -385,6 +386,8 @@ class Explorer:
         __tracebackhide__ = True
         if not self._processes:
             raise RowlockError("there is nothing to check; add a process")
+        if not self._project.is_dir():
+            raise RowlockError(f"the project {self._project} is not a directory")
         binary = find_binary()
         programs = {name: program for name, (program, _) in self._processes.items()}
         if self._setup_command is not None:
@@ -397,24 +400,23 @@ class Explorer:
         check_name = _next_check_name(test or self._title)
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
-            file = Path(temporary, file_stem(self._title) + ".toml")
+            file = Path(temporary, "scenario.toml")
             report = Path(temporary, "report.html")
             file.write_text(self._scenario(socket, **defaults), encoding="utf-8")
-            command = [str(binary), "check", str(file), *self._arguments]
+            command = [str(binary), "check", "-", *self._arguments]
             command += ["--allow-programs", "--python-test", "--draw", f"--html={report}"]
             command += [f"--project={self._project}", f"--test-name={check_name}"]
             command += ["--expects-pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
-            with ForkServer(socket, functions, hooks) as server:
+            with ForkServer(socket, functions, hooks) as server, file.open("rb") as scenario:
                 confirm = ["--confirm"] if self._confirms else []
                 # Rowlock quotes only the source files of the project in which it runs.
-                run = server.run([*command, "--format=json", *confirm], self._project)
+                run = server.run([*command, "--format=json", *confirm], self._project, scenario)
             objects = parse_objects(run.stdout)
             for text in objects["notices"]:
                 self._announce_notice(text)
             # `rowlock` prints the temporary path of the HTML report, which is about to be removed.
             stderr = run.stderr.replace(f"HTML report: {report}\n", "")
-            stderr = stderr.replace(str(file), file.name)
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
             has_finding = objects["case"]["verdict"] in ("violated", "review")
@@ -586,7 +588,7 @@ def _keep(report: Path, destination: Path | None, title: str) -> Path | None:
 
 
 def _in_current_directory(command: Command) -> list[str]:
-    """Wraps a command, which would otherwise run in the directory of the scenario file."""
+    """Wraps a command, which would otherwise run in the directory of the project."""
     argv = ["sh", "-c", command] if isinstance(command, str) else [os.fspath(a) for a in command]
     return ["sh", "-c", 'cd "$1" && shift && exec "$@"', "sh", os.getcwd(), *argv]
 

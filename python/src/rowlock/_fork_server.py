@@ -70,14 +70,16 @@ class ForkServer:
         self._selector.close()
         self._listener.close()
 
-    def run(self, command: Sequence[str], directory: Path) -> subprocess.CompletedProcess[str]:
+    def run(
+        self, command: Sequence[str], directory: Path, stdin: IO[bytes]
+    ) -> subprocess.CompletedProcess[str]:
         """Runs a command, serves its requests for forks until it exits, and captures its output.
 
         If an exception is raised meanwhile, the command is stopped.
         """
         with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
             client = subprocess.Popen(
-                command, cwd=directory, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr
+                command, cwd=directory, stdin=stdin, stdout=stdout, stderr=stderr
             )
             status = self._serve(client)
             return subprocess.CompletedProcess(command, status, _read(stdout), _read(stderr))

@@ -23,8 +23,18 @@ INSERT INTO diary VALUES (1, 'good');
 CREATE FUNCTION parse(text) RETURNS mood LANGUAGE sql AS $$ SELECT 'good'::mood $$;
 CREATE FUNCTION returned(word text) RETURNS mood LANGUAGE plpgsql AS 'BEGIN RETURN word; END';
 CREATE FUNCTION assigned(word text) RETURNS int LANGUAGE plpgsql AS 'DECLARE m mood := word; BEGIN RETURN 1; END';
+CREATE FUNCTION rate(int, mood) RETURNS int LANGUAGE sql AS 'SELECT 1';
+CREATE FUNCTION rate(bigint, varchar) RETURNS int LANGUAGE sql AS 'SELECT 2';
 CREATE CAST (text AS mood) WITH FUNCTION parse(text) AS IMPLICIT;
 CREATE TABLE pair (a int);
 CREATE FUNCTION encoded(pair) RETURNS json LANGUAGE sql AS $$ SELECT '1'::json $$;
 CREATE CAST (pair AS json) WITH FUNCTION encoded(pair);
 ALTER TABLE pair RENAME TO couple;
+
+CREATE DOMAIN amount AS int;
+CREATE TABLE bill (total amount);
+CREATE FUNCTION pay(int, int) RETURNS int LANGUAGE sql AS 'SELECT 1';
+CREATE FUNCTION pay(amount, VARIADIC int[]) RETURNS int LANGUAGE sql AS 'SELECT 2';
+CREATE FUNCTION retry(bigint) RETURNS int LANGUAGE sql AS 'SELECT 1';
+CREATE FUNCTION retry(INOUT n job.id%TYPE) LANGUAGE sql AS 'SELECT 2';
+DROP FUNCTION IF EXISTS retry(text);

@@ -1,5 +1,7 @@
 //! Explains a violation by a crash, a lost reply or a lease that expired.
 
+use std::collections::BTreeSet;
+
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Value;
 use rowlock_model::cause::{Fact, Pattern};
@@ -140,30 +142,47 @@ fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> boo
 }
 
 /// Returns whether a claimed row became available again only because time passed. That is so if
-/// `claim` and `takeover` are the same statement, which leaves the claimed row alone on a copy of the
-/// server from after the claim, but writes it once the clock of that copy has advanced. This detects
-/// an expired lease however its deadline is stored, and also inside a stored function.
+/// `claim` and `takeover` are the same statement, and the claimed row did not match its condition
+/// at the time of the claim, but did at the takeover. This detects an expired lease however its
+/// deadline is stored.
 fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_>) -> bool {
+    let matches = |write: &Write<'_>| {
+        let results = log.scans(write.step, claim.table);
+        let results = results.map(|scan| claim.new.and_then(|row| scan.condition.evaluate(row)));
+        BTreeSet::from_iter(results.map(|result| result.is_some()))
+    };
     let Some((first, second)) = log.statement(claim.step).zip(log.statement(takeover.step)) else {
         return false;
-    };
-    let mut copies = log.before_advances.iter();
-    let Some((_, claimed)) = copies.find(|(at, _)| (claim.step..takeover.step).contains(at)) else {
-        return false;
-    };
-    let writes_row = |statement, micros: i64| {
-        let mut db = claimed.clone();
-        db.set_now_micros(micros);
-        let (_, events) = trace_and_commit(&mut db, statement)?;
-        Some(events.iter().any(|event| matches!(event, TraceEvent::Write { old: Some(row), .. } if log.is_version_of(claim, row))))
     };
     // If an integer argument differs, such as a version number, that may be why the row matches,
     // and not the time.
     let mut args = first.args.iter().zip(&second.args);
     first.sql == second.sql
         && args.all(|(a, b)| a.as_int() == b.as_int())
-        && writes_row(first, claimed.now_micros()) == Some(false)
-        && writes_row(second, log.times[takeover.step]) == Some(true)
+        && matches(claim).contains(&false)
+        && (matches(takeover) == BTreeSet::from([true])
+            || writes_only_later(claim, takeover, log) == Some(true))
+}
+
+/// Answers the question of [`matches_only_later`] by running both statements on a copy of the server
+/// from after the claim. That is needed for a claim with a `LIMIT`, whose recorded condition excludes
+/// even the row that it has found. Returns `None` if they fail there, as for lack of a session's settings.
+fn writes_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_>) -> Option<bool> {
+    let mut copies = log.before_advances.iter();
+    let (_, claimed) = copies.find(|(at, _)| (claim.step..takeover.step).contains(at))?;
+    let writes_row = |step: usize, micros: i64| {
+        let mut db = claimed.clone();
+        db.set_now_micros(micros);
+        let (_, events) = trace_and_commit(&mut db, log.statement(step)?)?;
+        Some(events.iter().any(|event| match event {
+            TraceEvent::Write { old: Some(row), .. } => log.is_version_of(claim, row),
+            _ => false,
+        }))
+    };
+    Some(
+        !writes_row(claim.step, claimed.now_micros())?
+            && writes_row(takeover.step, log.times[takeover.step])?,
+    )
 }
 
 /// Adds a fact for each fault, clock advance and server timeout of the run that `facts` does not

@@ -97,7 +97,7 @@ pub(in crate::recorder) fn history_of_shared_rows(
                     && process(&log.events[write.step]) == process(event)
             })
     };
-    let chains = log.writes.iter().map(|write| write.chain);
+    let chains = BTreeSet::from_iter(log.writes.iter().map(|write| write.chain)).into_iter();
     let shared = chains.filter(|chain| reports.iter().all(|at| is_written_before(*chain, *at)));
     let job = 0;
     let jobs = Jobs::follow(log, trace, shared.map(|chain| (chain, job)).collect());
@@ -372,10 +372,13 @@ impl<'a> Jobs<'a> {
             let middle = steps[STEPS_PER_END]..steps[steps.len() - STEPS_PER_END];
             let mut seen = BTreeSet::new();
             steps.retain(|step| {
-let sql = self.log.statement(*step).map(|sent| &sent.sql);
-let has_rows = matches!(&events[*step].outcome, Some(Outcome::Done(result)) if result.affected > 0 || !result.rows.is_empty());
-(has_rows && seen.insert(sql)) || !middle.contains(step)
-});
+                let sql = self.log.statement(*step).map(|sent| &sent.sql);
+                let has_rows = match &events[*step].outcome {
+                    Some(Outcome::Done(result)) => result.affected > 0 || !result.rows.is_empty(),
+                    _ => false,
+                };
+                (has_rows && seen.insert(sql)) || !middle.contains(step)
+            });
         }
         steps
     }

@@ -423,17 +423,15 @@ fn weigh<'a>(
 ) -> Derivation {
     // Races between processes are tried first, and then races between sessions. The latter covers
     // one server process that handles several requests at the same time.
-    let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
+    let mut parties: Vec<fn(&Event) -> &str> = vec![process];
     // A race within one process cannot explain why another process has reported an event too. Its
     // sessions may just be connections of a pool, which one thread uses in turn.
     let examined = effects.steps.iter().map(|step| &log.events[*step]);
     let reporters = BTreeSet::from_iter(examined.filter(|event| is_report(event)).map(process));
-    let kinds = if reporters.len() > 1 {
-        1
-    } else {
-        parties.len()
-    };
-    let mut searches = parties.into_iter().take(kinds).map(|party| {
+    if reporters.len() <= 1 {
+        parties.push(|event| &*event.actor);
+    }
+    let mut searches = parties.into_iter().map(|party| {
         let search = Search {
             log,
             effects,

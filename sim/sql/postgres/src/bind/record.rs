@@ -15,7 +15,7 @@ use crate::plan::catalog::{Column, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::types::Type;
-use crate::plan::unmodeled::{Events, ObjectKind, Parameter, Unmodeled};
+use crate::plan::unmodeled::{Events, ObjectKind, Parameter, ParameterType, Unmodeled};
 
 fn no_change() -> Ddl {
     Ddl::Group(Vec::new())
@@ -149,15 +149,25 @@ impl Binder<'_> {
         }
         let types = |list: &Vec<Parameter>| Vec::from_iter(list.iter().map(|p| p.ty));
         let listed = self.parameters_of(outline).as_ref().map(types);
-        let mut named = self.catalog.unmodeled().iter().filter(is_named);
-        let object = named.find(|object| {
-            let recorded = object.parameters.as_ref().map(types);
-            listed.is_none() || recorded.is_none() || listed == recorded
+        let named = Vec::from_iter(self.catalog.unmodeled().iter().filter(is_named));
+        let recorded = |object: &Unmodeled| object.parameters.as_ref().map(types);
+        let object = named.iter().find(|object| {
+            listed.is_none() || recorded(object).is_none() || listed == recorded(object)
         })?;
+        let is_modeled = |ty: &ParameterType| matches!(ty, ParameterType::Modeled(_));
+        let is_certain = listed == recorded(object)
+            && listed
+                .as_ref()
+                .is_some_and(|types| types.iter().all(is_modeled));
+        let modeled = self
+            .catalog
+            .routines(outline.name.schema.as_deref(), &outline.name.name);
+        let is_overloaded = outline.kind == ObjectKind::Function && named.len() + modeled.len() > 1;
         match outline.verb {
-            Verb::Drop if !self.has_modeled(outline) => {
-                Some(Ddl::DropUnmodeled(Arc::clone(object)))
-            }
+            Verb::Drop if self.has_modeled(outline) => None,
+            // If the wrong overload were forgotten, its calls would run another one.
+            Verb::Drop if is_overloaded && !is_certain => Some(no_change()),
+            Verb::Drop => Some(Ddl::DropUnmodeled(Arc::clone(object))),
             Verb::Alter if !self.has_modeled(outline) => Some(no_change()),
             _ => None,
         }

@@ -1,6 +1,8 @@
 //! Decides from types whether a statement may use a function, an operator or a cast that is not
 //! modeled. For example, an operator `=` for an enum and `text` cannot affect `id = 1`.
 
+use std::sync::Arc;
+
 use sqlparser::ast::DataType;
 
 use super::Binder;
@@ -9,12 +11,14 @@ use crate::parse::outline::Outline;
 use crate::plan::routine::{ArgumentType, Routine};
 use crate::plan::types::Type;
 use crate::plan::types::coerce::{Context, can_coerce};
-use crate::plan::unmodeled::{ObjectKind, Parameter, ParameterType, UserType};
+use crate::plan::unmodeled::{ObjectKind, Parameter, ParameterType, Unmodeled, UserType};
 
 impl ParameterType {
     fn may_accept(self, argument: Type) -> bool {
         match self {
-            ParameterType::Modeled(ty) => can_coerce(argument, ty, Context::Implicit),
+            ParameterType::Modeled(ty) | ParameterType::Domain(ty) => {
+                can_coerce(argument, ty, Context::Implicit)
+            }
             ParameterType::Unmodeled => argument == Type::Unknown,
             ParameterType::Any => true,
         }
@@ -23,13 +27,22 @@ impl ParameterType {
     fn may_equal(self, other: Type) -> bool {
         // `ALTER TABLE` replaces a row type, so the recorded one may be out of date.
         let is_row = |ty| matches!(ty, Type::Row(_) | Type::Array(Type::Row(_)));
-        matches!(self, ParameterType::Modeled(ty) if ty == other || (is_row(ty) && is_row(other)))
+        match self {
+            ParameterType::Modeled(ty) | ParameterType::Domain(ty) => {
+                ty == other || (is_row(ty) && is_row(other))
+            }
+            ParameterType::Unmodeled | ParameterType::Any => false,
+        }
     }
 }
 
 /// Returns whether a function with these `parameters` takes as many arguments as there are `types`,
 /// and whether each argument `fits` its parameter.
-fn takes(parameters: &[Parameter], types: &[Type], fits: fn(ParameterType, Type) -> bool) -> bool {
+fn takes(
+    parameters: &[Parameter],
+    types: &[Type],
+    fits: impl Fn(ParameterType, Type) -> bool,
+) -> bool {
     let variadic = parameters.last().filter(|last| last.is_variadic);
     let mut omitted = parameters.iter().skip(types.len());
     omitted.all(|parameter| parameter.has_default)
@@ -50,38 +63,53 @@ pub(super) fn may_identify(parameters: &[Parameter], routine: &Routine) -> bool 
 }
 
 impl Binder<'_> {
-    /// Resolves the parameter types of an outline, if they could be parsed.
+    /// Resolves the parameter types of an outline. Returns `None` if any of them is unknown.
     pub(super) fn parameters_of(&self, outline: &Outline) -> Option<Vec<Parameter>> {
-        let resolve = |parameter: &Parameter<DataType>| Parameter {
-            ty: self.parameter_type(&parameter.ty),
-            has_default: parameter.has_default,
-            is_variadic: parameter.is_variadic,
+        let resolve = |parameter: &Parameter<DataType>| {
+            Some(Parameter {
+                ty: self.parameter_type(&parameter.ty)?,
+                has_default: parameter.has_default,
+                is_variadic: parameter.is_variadic,
+            })
         };
         // A signature only names its types, and uses no value of them.
         let known = self.dependencies.borrow().len();
         let parameters = outline.parameters.as_ref()?.iter().map(resolve).collect();
         self.dependencies.borrow_mut().truncate(known);
-        Some(parameters)
+        parameters
     }
 
-    fn parameter_type(&self, ty: &DataType) -> ParameterType {
+    fn parameter_type(&self, ty: &DataType) -> Option<ParameterType> {
         if let Ok(declared) = self.data_type(ty, self.begin) {
-            return ParameterType::Modeled(declared.ty);
+            return Some(ParameterType::Modeled(declared.ty));
         }
-        if let DataType::Custom(name, _) = ty
-            && let Ok((schema, name)) = self.split_name(name, self.begin)
-        {
-            // The simulator gives a column of a domain the domain's base type.
-            if let Some(domain) = self.catalog.domain(schema.as_deref(), &name) {
-                return ParameterType::Modeled(domain.base.ty);
+        let (schema, name) = match ty {
+            DataType::Custom(name, modifiers) if modifiers.is_empty() => {
+                self.split_name(name, self.begin).ok()?
             }
-            let objects = self.catalog.unmodeled().iter();
-            let mut types = objects.filter(|o| o.kind == ObjectKind::Type && *o.name == *name);
-            if types.clone().next().is_some() && types.all(|object| !object.is_domain) {
-                return ParameterType::Unmodeled;
-            }
+            DataType::GeometricType(_) => return Some(ParameterType::Unmodeled),
+            // This may be another spelling of a modeled type, as `text[][]` is of `text[]`.
+            _ => return None,
+        };
+        if let Some(domain) = self.catalog.domain(schema.as_deref(), &name) {
+            return Some(ParameterType::Domain(domain.base.ty));
         }
-        ParameterType::Any
+        let types = Vec::from_iter(self.unmodeled_named(ObjectKind::Type, None, &name));
+        if !types.is_empty() && types.iter().all(|object| !object.is_domain) {
+            return Some(ParameterType::Unmodeled);
+        }
+        // `_text` is a name of `text[]`.
+        (!name.starts_with('_')).then_some(ParameterType::Any)
+    }
+
+    /// Returns an unmodeled cast that may convert an argument to the type of a parameter.
+    fn cast_for(&self, parameter: ParameterType, argument: Type) -> Option<&Arc<Unmodeled>> {
+        let objects = self.catalog.unmodeled().iter();
+        let mut casts = objects.filter(|object| object.kind == ObjectKind::Cast);
+        casts.find(|cast| match cast.parameters.as_deref() {
+            Some([source, target]) => source.ty.may_equal(argument) && target.ty == parameter,
+            _ => true,
+        })
     }
 
     /// Returns the enum or row type that a parameter has, or whose array it is.
@@ -89,12 +117,11 @@ impl Binder<'_> {
         let ParameterType::Modeled(Type::Array(&ty) | ty) = parameter.ty else {
             return None;
         };
-        if let Type::Enum(id) = ty {
-            return Some(UserType::Enum(id));
+        match ty {
+            Type::Enum(id) => Some(UserType::Enum(id)),
+            Type::Row(row) => self.catalog.row_type_owner(row).map(UserType::Row),
+            _ => None,
         }
-        let mut tables = self.catalog.all_tables().into_iter();
-        let table = tables.find(|table| Type::Row(table.row_type()) == ty)?;
-        Some(UserType::Row(table.id))
     }
 
     /// Records a dependency on each unmodeled function or operator that the server might choose for
@@ -120,7 +147,9 @@ impl Binder<'_> {
             }
             if takes(parameters, &chosen.args, ParameterType::may_equal) {
                 let mut passed = parameters.iter().take(types.len());
+                let is_same = |parameter, ty| parameter == ParameterType::Modeled(ty);
                 return passed.any(|parameter| parameter.is_variadic)
+                    && takes(parameters, &chosen.args, is_same)
                     && routine.is_some_and(|routine| home == Some(&*routine.schema));
             }
             match *types {
@@ -130,12 +159,28 @@ impl Binder<'_> {
                 _ => chosen.args == types,
             }
         };
+        let may_accept = |parameter: ParameterType, ty| {
+            parameter.may_accept(ty) || self.cast_for(parameter, ty).is_some()
+        };
         for object in self.unmodeled_named(kind, schema, name) {
             if object.parameters.as_ref().is_none_or(|parameters| {
-                takes(parameters, types, ParameterType::may_accept)
-                    && !chosen.is_some_and(|own| beats(own, parameters, object.schema.as_deref()))
+                takes(parameters, types, may_accept)
+                    && !chosen.is_some_and(|best| beats(best, parameters, object.schema.as_deref()))
             }) {
                 self.depend_on(object);
+            }
+        }
+        if self.catalog.unmodeled().is_empty() || chosen.is_some_and(|best| best.args == types) {
+            return;
+        }
+        // An unmodeled cast can also make the server choose another modeled function.
+        for routine in self.catalog.routines(schema, name) {
+            for (arg, ty) in routine.args.iter().zip(types) {
+                if let ArgumentType::Declared(declared) = arg.ty
+                    && let Some(cast) = self.cast_for(ParameterType::Modeled(declared.ty), *ty)
+                {
+                    self.depend_on(cast);
+                }
             }
         }
     }

@@ -285,10 +285,10 @@ impl Outline {
             _ => false,
         };
         match self.kind {
-            ObjectKind::Cast if contains(tokens, &["INOUT"]) => return Some(()),
             ObjectKind::Cast => {
-                self.is_doubtful = true;
-                self.may_replace_conversion = may_replace_conversion(tokens);
+                // A cast `WITH INOUT` converts through text, as the server does without it.
+                self.is_doubtful = !contains(tokens, &["INOUT"]);
+                self.may_replace_conversion = self.is_doubtful && may_replace_conversion(tokens);
                 self.parameters = signature::of_cast(tokens);
                 return Some(());
             }

@@ -131,12 +131,15 @@ impl Parameter {
 /// The type of a [`Parameter`], as far as the simulator knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParameterType {
-    /// This type, or a domain over it.
+    /// This type.
     Modeled(Type),
-    /// A user-defined type that is not modeled, such as a range. Of the simulator's values, only an
+    /// A domain over this type. The simulator gives a column of that domain the type itself.
+    Domain(Type),
+    /// A type that is not modeled, such as a user-defined range. Of the simulator's values, only an
     /// untyped constant or parameter can become one.
     Unmodeled,
-    /// A type to which any argument may be converted, such as `anyelement`.
+    /// A type that no value of the simulator has, but to which any argument may be converted, such as
+    /// `anyelement`.
     Any,
 }
 
