@@ -97,3 +97,34 @@ if db.execute("UPDATE counter SET n = -1 WHERE n >= 0").rowcount:
     marked = [line for line in report.splitlines() if line.startswith("●")]
     assert sum("SET n = -1" in line for line in marked) == 2, report
     assert "Check then act" not in report
+
+
+def test_two_tasks_of_one_process_get_a_check_also_in_the_verbose_report(tmp_path):
+    worker = """\
+async def work():
+    db = await psycopg.AsyncConnection.connect(URL, autocommit=True)
+    if job := await (await db.execute("SELECT n FROM counter")).fetchone():
+        handle(job)
+        await db.execute("DELETE FROM counter")
+async def main():
+    await asyncio.gather(work(), work())
+asyncio.run(main())
+"""
+    (tmp_path / "worker.py").write_text(PRELUDE + worker)
+    options = ["--at-most-once=job * handled", "--count=1", "--verbose"]
+    report = rowlock_run(tmp_path, options, sys.executable, "worker.py").stdout
+    assert "check worker.py:9" in " ".join(report.split()), report
+
+
+def test_a_lease_can_begin_with_an_insert(tmp_path):
+    worker = """\
+db = psycopg.connect(URL, autocommit=True)
+take = "INSERT INTO lease VALUES (1, now() + interval '30 s') ON CONFLICT (id) DO UPDATE "
+if db.execute(take + "SET until = excluded.until WHERE lease.until < now()").rowcount:
+    handle([1])
+"""
+    (tmp_path / "worker.py").write_text(PRELUDE + worker)
+    table = "--rows=CREATE TABLE lease (id int PRIMARY KEY, until timestamptz)"
+    options = [table, "--at-most-once=job * handled"]
+    report = rowlock_run(tmp_path, options, sys.executable, "worker.py").stdout
+    assert "Expired lease" in report, report

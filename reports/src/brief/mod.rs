@@ -118,11 +118,10 @@ pub(crate) fn counterexample(
     rest: &str,
     options: &RenderOptions,
 ) -> String {
-    let blames = BlameView::summary(violation);
     if options.verbose {
-        let blamed = blame::render(violation, &blames, options);
-        return blamed + &terminal::counterexample(violation, options);
+        return whole_counterexample(violation, options);
     }
+    let blames = BlameView::summary(violation);
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
     if blames.is_empty() {
         listed_counterexample(violation, limit, rest, options)
@@ -135,6 +134,12 @@ pub(crate) fn counterexample(
     } else {
         blamed_counterexample(violation, limit, rest, options)
     }
+}
+
+/// Renders the statements that are at fault with their source lines, and then all steps of the run.
+pub(crate) fn whole_counterexample(violation: &Violation, options: &RenderOptions) -> String {
+    let blamed = blame::render(violation, &BlameView::summary(violation), options);
+    blamed + &terminal::counterexample(violation, options)
 }
 
 /// Renders the explanation of a violation and the steps on which it depends, in at most `limit` lines.

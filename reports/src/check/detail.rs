@@ -98,7 +98,7 @@ pub fn before_verdict(
         case.label()
     );
     let steps = if is_whole {
-        terminal::counterexample(violation, options)
+        brief::whole_counterexample(violation, options)
     } else {
         brief::counterexample(violation, FINDING_LINES, "-v", options)
     };
@@ -162,7 +162,7 @@ pub fn before_fixes(
         + acceptance(report, options).lines().count()
         + usize::from(report.replay_hint.is_some());
     let steps = match drawing {
-        Drawing::Everything => terminal::counterexample(violation, options),
+        Drawing::Everything => brief::whole_counterexample(violation, options),
         _ => brief::counterexample(
             violation,
             FINDING_LINES.saturating_sub(taken),

@@ -15,7 +15,7 @@ use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::verdict::Limits;
 use rowlock_model::{Outcome, Property, Row};
 
-use super::cause::is_same_sender;
+use super::cause::{is_report, is_same_sender};
 use super::tables::join_updates;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::runtime::response_outcome;
@@ -75,8 +75,12 @@ impl Rerun<'_> {
         let Some(&last) = effects.last() else {
             return found;
         };
-        let others = effects.iter().map(|step| &events[*step]);
-        let others = others.filter(|event| event.actor != events[last].actor);
+        let earlier = effects.range(..last).map(|step| &events[*step]);
+        // If one process has reported all the events, its threads may have raced with each other.
+        let is_one_process = earlier
+            .clone()
+            .all(|event| event.actor == events[last].actor && is_report(event));
+        let others = earlier.filter(|event| is_one_process || event.actor != events[last].actor);
         let others = BTreeSet::from_iter(others.filter_map(|e| self.global.process_of(e.choice)));
         if others.is_empty() {
             return found;

@@ -13,7 +13,7 @@ use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
 use super::accesses::{Accesses, Write};
-use super::{Effects, process, start_of};
+use super::{Effects, is_same_sender, process, start_of};
 
 /// Returns the pairs of statements to blame for a cause. Each has a *check*, whose result went
 /// stale, and an *act*, which relied on it. In a deadlock, they are the statements that took one
@@ -197,7 +197,7 @@ impl StaleRead<'_> {
         let [reader, writer, event] =
             [self.read, self.change.step, step].map(|at| &self.log.events[at]);
         if process(reader) == process(writer) {
-            event.actor == reader.actor
+            is_same_sender(reader, event)
         } else {
             process(event) == process(reader)
         }

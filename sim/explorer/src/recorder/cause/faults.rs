@@ -9,7 +9,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, Event, Loss};
 
 use super::accesses::{Accesses, Target, Write};
-use super::{Derivation, Effects, process};
+use super::{Derivation, Effects, is_report, process};
 use crate::recorder::tables::trace_and_commit;
 
 /// How far in the future a stored timestamp must be to count as a deadline, in microseconds. A
@@ -86,7 +86,17 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
         let mut between = advances
             .iter()
             .filter(|at| (claim.step..takeover.step).contains(at));
-        let passing = between.clone().find(|at| passes_deadline(claim, **at, log));
+        // A new row with a future time may be a scheduled job. It is a lease if its writer then acts as
+        // its holder, for example by entering a critical section.
+        let mut while_held = effects
+            .steps
+            .range(claim.step..takeover.step)
+            .map(|at| &events[*at]);
+        let is_held = claim.old.is_some()
+            || while_held.any(|event| is_report(event) && process(event) == holder);
+        let passing = between
+            .clone()
+            .find(|at| is_held && passes_deadline(claim, **at, log));
         let advance = passing.or_else(|| {
             between
                 .next_back()
@@ -136,8 +146,10 @@ fn claims_again(claim: &Write<'_>, next: &Write<'_>, log: &Accesses<'_>) -> bool
 /// has reached after the advance in step `advance`.
 fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> bool {
     let period = log.times[claim.step + 1] + DEADLINE_MIN_MICROS..=log.times[advance + 1];
-    let stored = claim.changed_columns().into_iter();
-    let mut stored = stored.filter_map(|at| claim.new?.get(at));
+    let values = claim.new.into_iter().flat_map(|row| row.iter().enumerate());
+    let is_new =
+        |(at, value): &(usize, &Value)| claim.old.is_none_or(|old| old.get(*at) != Some(value));
+    let mut stored = values.filter(is_new).map(|(_, value)| value);
     stored.any(|v| matches!(v, Value::Timestamp(t) | Value::TimestampTz(t) if period.contains(t)))
 }
 

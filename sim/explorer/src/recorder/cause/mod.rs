@@ -425,7 +425,7 @@ pub(super) fn is_same_sender(step: &Event, effect: &Event) -> bool {
     step.actor == effect.actor || (is_report(effect) && process(step) == process(effect))
 }
 
-fn is_report(event: &Event) -> bool {
+pub(super) fn is_report(event: &Event) -> bool {
     matches!(event.action(), Some(ClientAction::Report(_)))
 }
 

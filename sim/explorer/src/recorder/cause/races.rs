@@ -524,8 +524,12 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
                 && log.sees(read, missed) == Some(false)
                 && (read.transaction == overwrite.transaction || log.is_query(read.step))
         })?;
-        let is_race =
-            party(missed.step) != party(overwrite.step) && precedes_effect(overwrite.step);
+        // Two threads of one worker send the same claim on different connections.
+        let sql = |step| log.statement(step).map(|statement| &statement.sql);
+        let is_other_thread = log.events[missed.step].actor != log.events[overwrite.step].actor
+            && sql(missed.step) == sql(overwrite.step);
+        let is_race = (party(missed.step) != party(overwrite.step) || is_other_thread)
+            && precedes_effect(overwrite.step);
         (is_job && is_race).then_some([
             Link::Missed((read.step, read.transaction), missed),
             Link::Overwrote(missed, overwrite),
@@ -722,7 +726,14 @@ fn preceded(
     if log.writes.iter().any(|made| is_made(made) || is_own(made)) {
         return None;
     }
-    let effect = *effects.steps.iter().rfind(|step| is_writers(**step))?;
+    // An event names no session, so another thread of the reader's process is known only by its query.
+    let is_by_thread =
+        |step: &usize| is_report(&log.events[*step]) && process(&log.events[read]) == writer;
+    let effect = if effects.steps.iter().all(is_by_thread) {
+        (0..log.events.len()).rfind(|step| is_writers(*step) && log.is_query(*step))?
+    } else {
+        *effects.steps.iter().rfind(|step| is_writers(**step))?
+    };
     let rows = [write.old.as_ref(), write.new.as_ref()];
     let is_about_row = |other: &&Read<'_>| match other.target {
         Target::Version { chain, version } => {
