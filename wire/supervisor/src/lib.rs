@@ -8,7 +8,7 @@
 //! interrupts when the timeout is to expire. This works for any language, and for static
 //! executables.
 //!
-//! Supervision needs Linux on x86-64; see [`is_available`]. It is not a security boundary.
+//! Supervision needs Linux on x86-64 or ARM64; see [`is_available`]. It is not a security boundary.
 //!
 //! # Safety
 //!
@@ -18,10 +18,18 @@
 
 mod cost;
 mod descriptor_limit;
-#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
+#[cfg(all(
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    not(feature = "disabled")
+))]
 #[path = "linux/mod.rs"]
 mod platform;
-#[cfg(not(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled"))))]
+#[cfg(not(all(
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    not(feature = "disabled")
+)))]
 #[path = "unavailable.rs"]
 mod platform;
 pub mod sqlite;

@@ -53,10 +53,18 @@ pub(crate) fn limit_descriptors_on_exec(command: &mut Command, limit: libc::rlim
     unsafe { command.pre_exec(move || Ok(set_descriptor_limit(limit)?)) };
 }
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
+#[cfg(all(
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    not(feature = "disabled")
+))]
 pub(crate) use linux::*;
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
+#[cfg(all(
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    not(feature = "disabled")
+))]
 mod linux {
     use std::ffi::{CStr, CString};
     use std::fs::{self, File};
@@ -323,6 +331,42 @@ mod linux {
         };
         // SAFETY: These requests take integers. They fail only if the tracee has been killed.
         unsafe { libc::ptrace(request, tid.as_raw(), 0_usize, signal as usize) };
+    }
+
+    /// Returns the number of the system call in which a tracee has stopped, or -1 if it is in none.
+    #[cfg(target_arch = "aarch64")]
+    pub(crate) fn current_call(tid: Pid) -> nix::Result<i32> {
+        transfer_current_call(ptrace::Request::PTRACE_GETREGSET, tid, 0)
+    }
+
+    /// Changes the number of the system call in which a tracee has stopped.
+    #[cfg(target_arch = "aarch64")]
+    pub(crate) fn set_current_call(tid: Pid, number: i32) -> nix::Result<()> {
+        transfer_current_call(ptrace::Request::PTRACE_SETREGSET, tid, number).map(drop)
+    }
+
+    #[cfg(target_arch = "aarch64")]
+    fn transfer_current_call(
+        request: ptrace::Request,
+        tid: Pid,
+        mut number: i32,
+    ) -> nix::Result<i32> {
+        /// The register set in `linux/elf.h` that consists of the number.
+        const NT_ARM_SYSTEM_CALL: usize = 0x404;
+        let mut buffer = libc::iovec {
+            iov_base: (&raw mut number).cast(),
+            iov_len: size_of::<i32>(),
+        };
+        // SAFETY: Both requests access only `buffer` and `number`, which outlive the call.
+        let result = unsafe {
+            libc::ptrace(
+                request as _,
+                tid.as_raw(),
+                NT_ARM_SYSTEM_CALL,
+                &raw mut buffer,
+            )
+        };
+        Errno::result(result).map(|_| number)
     }
 
     /// Interrupts the system call of one thread with `SIGSTOP`, which cannot be blocked.

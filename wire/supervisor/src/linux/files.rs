@@ -16,6 +16,7 @@ use nix::fcntl::OFlag;
 use nix::libc;
 use nix::unistd::Pid;
 
+use super::arch::calls;
 use super::journal::Modification;
 use super::layout::{is_foreign, is_writable};
 use super::listeners::{numbered_entries, read};
@@ -43,10 +44,6 @@ pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
 /// The maximum number of paths that are recorded in [`FileLog::written`], the list of the files
 /// that a program has opened for writing.
 const WRITTEN_MAX: usize = 256;
-
-/// Calls from Linux 6.13 that `libc` does not name.
-pub(super) const SYS_SETXATTRAT: i64 = 463;
-pub(super) const SYS_REMOVEXATTRAT: i64 = 466;
 
 /// What a call does to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,24 +85,24 @@ const OF_LINK: Operation = Operation::Attributes {
 
 /// The calls that change a file.
 pub(super) const CHANGES: [(i64, Operation, Operand); 40] = [
-    (libc::SYS_open, Operation::Open(1), Named(0)),
+    (calls::SYS_open, Operation::Open(1), Named(0)),
     (libc::SYS_openat, Operation::Open(2), Relative(0)),
     (libc::SYS_openat2, Operation::OpenHow(2), Relative(0)),
-    (libc::SYS_creat, Operation::Create, Named(0)),
-    (libc::SYS_mkdir, Operation::Entry, Named(0)),
+    (calls::SYS_creat, Operation::Create, Named(0)),
+    (calls::SYS_mkdir, Operation::Entry, Named(0)),
     (libc::SYS_mkdirat, Operation::Entry, Relative(0)),
-    (libc::SYS_mknod, Operation::Entry, Named(0)),
+    (calls::SYS_mknod, Operation::Entry, Named(0)),
     (libc::SYS_mknodat, Operation::Entry, Relative(0)),
-    (libc::SYS_link, Operation::Entry, Named(1)),
+    (calls::SYS_link, Operation::Entry, Named(1)),
     (libc::SYS_linkat, Operation::Entry, Relative(2)),
-    (libc::SYS_symlink, Operation::Entry, Named(1)),
+    (calls::SYS_symlink, Operation::Entry, Named(1)),
     (libc::SYS_symlinkat, Operation::Entry, Relative(1)),
-    (libc::SYS_rmdir, Operation::Entry, Named(0)),
-    (libc::SYS_unlink, Operation::Entry, Named(0)),
+    (calls::SYS_rmdir, Operation::Entry, Named(0)),
+    (calls::SYS_unlink, Operation::Entry, Named(0)),
     (libc::SYS_unlinkat, Operation::Entry, Relative(0)),
-    (libc::SYS_rename, Operation::Rename(Named(1)), Named(0)),
+    (calls::SYS_rename, Operation::Rename(Named(1)), Named(0)),
     (
-        libc::SYS_renameat,
+        calls::SYS_renameat,
         Operation::Rename(Relative(2)),
         Relative(0),
     ),
@@ -116,26 +113,26 @@ pub(super) const CHANGES: [(i64, Operation, Operand); 40] = [
     ),
     (libc::SYS_ioctl, OF_FILE, Opened),
     (libc::SYS_truncate, OF_FILE, Named(0)),
-    (libc::SYS_chmod, OF_FILE, Named(0)),
+    (calls::SYS_chmod, OF_FILE, Named(0)),
     (libc::SYS_fchmod, OF_FILE, Opened),
     (libc::SYS_fchmodat, OF_FILE, Relative(0)),
-    (libc::SYS_fchmodat2, OF_FILE, Relative(0)),
-    (libc::SYS_chown, OF_FILE, Named(0)),
-    (libc::SYS_lchown, OF_LINK, Named(0)),
+    (calls::SYS_fchmodat2, OF_FILE, Relative(0)),
+    (calls::SYS_chown, OF_FILE, Named(0)),
+    (calls::SYS_lchown, OF_LINK, Named(0)),
     (libc::SYS_fchown, OF_FILE, Opened),
     (libc::SYS_fchownat, OF_FILE, Relative(0)),
-    (libc::SYS_utime, OF_FILE, Named(0)),
-    (libc::SYS_utimes, OF_FILE, Named(0)),
-    (libc::SYS_futimesat, OF_FILE, Relative(0)),
+    (calls::SYS_utime, OF_FILE, Named(0)),
+    (calls::SYS_utimes, OF_FILE, Named(0)),
+    (calls::SYS_futimesat, OF_FILE, Relative(0)),
     (libc::SYS_utimensat, OF_FILE, Relative(0)),
     (libc::SYS_setxattr, OF_FILE, Named(0)),
     (libc::SYS_lsetxattr, OF_LINK, Named(0)),
     (libc::SYS_fsetxattr, OF_FILE, Opened),
-    (SYS_SETXATTRAT, OF_FILE, Relative(0)),
+    (calls::SYS_setxattrat, OF_FILE, Relative(0)),
     (libc::SYS_removexattr, OF_FILE, Named(0)),
     (libc::SYS_lremovexattr, OF_LINK, Named(0)),
     (libc::SYS_fremovexattr, OF_FILE, Opened),
-    (SYS_REMOVEXATTRAT, OF_FILE, Relative(0)),
+    (calls::SYS_removexattrat, OF_FILE, Relative(0)),
 ];
 
 pub(super) fn is_change(number: i64) -> bool {
@@ -470,7 +467,7 @@ impl State {
             }
         } else if result == 0 {
             self.note_change(&visible);
-            let is_new = matches!(call.number, libc::SYS_mknod | libc::SYS_mknodat);
+            let is_new = matches!(call.number, calls::SYS_mknod | libc::SYS_mknodat);
             let pipe = file.filter(|file| is_new && file.file_type().is_fifo());
             self.files
                 .own_pipes

@@ -9,7 +9,7 @@ use seccompiler::{
     SeccompFilter, SeccompRule,
 };
 
-use super::arch::FILTER_TARGET;
+use super::arch::{FILTER_TARGET, calls};
 use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
@@ -19,10 +19,13 @@ use super::time::{Timeout, UNAVAILABLE, WAITS};
 use super::{sqlite, template};
 use crate::Config;
 
+/// The numbers of the calls at which a program stops. A call with rules must match one of them.
+type Rules = BTreeMap<i64, Vec<SeccompRule>>;
+
 const CLOCKS: [i64; 3] = [
     libc::SYS_clock_gettime,
     libc::SYS_gettimeofday,
-    libc::SYS_time,
+    calls::SYS_time,
 ];
 
 /// The clocks by which runtimes decide whether a timer is due.
@@ -34,7 +37,7 @@ const MONOTONIC_CLOCKS: [i32; 4] = [
 ];
 
 const TIMERS: [i64; 8] = [
-    libc::SYS_alarm,
+    calls::SYS_alarm,
     libc::SYS_setitimer,
     libc::SYS_getitimer,
     libc::SYS_timer_create,
@@ -49,7 +52,7 @@ const IDENTITY: [i64; 6] = [
     libc::SYS_read,
     libc::SYS_getpid,
     libc::SYS_getppid,
-    libc::SYS_getpgrp,
+    calls::SYS_getpgrp,
     libc::SYS_waitid,
 ];
 
@@ -57,6 +60,11 @@ const IDENTITY: [i64; 6] = [
 /// network calls. It adds the calls that change files or reach other processes if `has_view` is
 /// true, and the calls for each other feature that `config` enables.
 pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, BackendError> {
+    stop_at(select(config, has_view)?)
+}
+
+/// Returns the rules for [`compile`], including those for calls that this processor lacks.
+fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
     let Config {
         environment,
         has_virtual_timers,
@@ -119,19 +127,9 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
         }
     }
     if config.view.as_ref().is_some_and(|view| !view.has_overlay()) {
-        let opens = [libc::SYS_open, libc::SYS_openat];
-        let lookups = LOOKUPS
-            .map(|lookup| lookup.0)
-            .into_iter()
-            .chain(opens)
-            .chain(NAMING_CALLS);
-        rules.extend(lookups.map(|number| (number, vec![])));
-        if config.sqlite.is_none() {
-            let of_path = rule(3, SeccompCmpOp::Ne, libc::AT_EMPTY_PATH)?;
-            rules.insert(libc::SYS_newfstatat, vec![of_path]);
-        }
+        rules.extend(lookup_rules(config)?);
     }
-    stop_at(rules)
+    Ok(rules)
 }
 
 /// Compiles a filter for the calls that execute a file.
@@ -150,7 +148,8 @@ pub(super) fn to_bytes(filter: &BpfProgram) -> Vec<u8> {
     bytes
 }
 
-fn stop_at(rules: BTreeMap<i64, Vec<SeccompRule>>) -> Result<BpfProgram, BackendError> {
+fn stop_at(mut rules: Rules) -> Result<BpfProgram, BackendError> {
+    rules.retain(|number, _| calls::exists(*number));
     let otherwise = SeccompAction::Allow;
     let on_match = SeccompAction::Trace(0);
     SeccompFilter::new(rules, otherwise, on_match, FILTER_TARGET)?.try_into()
@@ -164,7 +163,7 @@ fn rule(at: usize, comparison: SeccompCmpOp, value: i32) -> Result<SeccompRule, 
 }
 
 /// Returns the rules for the calls with which a program could change something outside itself.
-fn view_rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
+fn view_rules() -> Result<Rules, BackendError> {
     let mut rules = BTreeMap::new();
     for (number, operation, _) in CHANGES {
         let mut alternatives = Vec::new();
@@ -191,4 +190,63 @@ fn view_rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
         locks.into_iter().collect::<Result<_, _>>()?,
     );
     Ok(rules)
+}
+
+/// Returns the rules for the calls that must be redirected to private files in a view without an
+/// overlay, although they change nothing.
+fn lookup_rules(config: &Config) -> Result<Rules, BackendError> {
+    let opens = [calls::SYS_open, libc::SYS_openat];
+    let lookups = LOOKUPS
+        .map(|lookup| lookup.0)
+        .into_iter()
+        .chain(opens)
+        .chain(NAMING_CALLS);
+    let mut rules = Rules::from_iter(lookups.map(|number| (number, vec![])));
+    if config.sqlite.is_none() {
+        let of_path = rule(3, SeccompCmpOp::Ne, libc::AT_EMPTY_PATH)?;
+        rules.insert(libc::SYS_newfstatat, vec![of_path]);
+    }
+    Ok(rules)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Environment;
+
+    #[test]
+    fn arm64_stops_at_the_successor_of_each_call_that_it_lacks() {
+        let plain = Config::default();
+        let with_timers = Config {
+            has_virtual_timers: true,
+            ..Config::default()
+        };
+        let with_seed = |has_virtual_time| Config {
+            environment: Some(Environment {
+                seed: 0,
+                wall_micros: None,
+                has_virtual_time,
+            }),
+            ..Config::default()
+        };
+        let filters = [
+            select(&plain, true),
+            select(&with_timers, false),
+            select(&with_seed(false), false),
+            select(&with_seed(true), false),
+            lookup_rules(&plain),
+        ];
+        let filters = filters.map(Result::unwrap);
+        for (name, number, successor) in calls::SUPERSEDED {
+            let with_call =
+                Vec::from_iter(filters.iter().filter(|rules| rules.contains_key(number)));
+            assert!(!with_call.is_empty(), "no filter of this test has {name}");
+            for rules in with_call {
+                assert!(
+                    rules.contains_key(successor),
+                    "the successor of {name} is not intercepted"
+                );
+            }
+        }
+    }
 }

@@ -6,7 +6,7 @@ use nix::libc;
 use nix::unistd::Pid;
 use rand_core::Rng;
 
-use super::arch::Registers;
+use super::arch::{Registers, calls};
 use super::memory::Memory;
 use super::tracer::{Answer, Call, OnExit, State};
 
@@ -102,7 +102,7 @@ impl State {
                 }
                 result
             }
-            libc::SYS_wait4 | libc::SYS_getpgrp | libc::SYS_getpgid | libc::SYS_getsid => {
+            libc::SYS_wait4 | calls::SYS_getpgrp | libc::SYS_getpgid | libc::SYS_getsid => {
                 self.virtual_pid(result)
             }
             _ => result,

@@ -1,6 +1,6 @@
 //! Supervision on Linux.
 //!
-//! * `arch` has the registers and the machine code of the processor.
+//! * `arch` has what differs between processors: registers, machine code and the set of system calls.
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.

@@ -2,33 +2,30 @@
 
 use nix::libc;
 
+use super::arch::calls;
 use super::files::Operand::{self, Named, Relative};
-use super::files::{CHANGES, OPEN_FLAGS, Operation, SYS_REMOVEXATTRAT, SYS_SETXATTRAT};
+use super::files::{CHANGES, OPEN_FLAGS, Operation};
 use super::tracer::Call;
-
-/// Calls from Linux 6.13 that `libc` does not name.
-const SYS_GETXATTRAT: i64 = 464;
-const SYS_LISTXATTRAT: i64 = 465;
 
 /// The calls that look a file up without changing it, apart from those that open or execute it.
 pub(super) const LOOKUPS: [(i64, Operand); 18] = [
-    (libc::SYS_stat, Named(0)),
-    (libc::SYS_lstat, Named(0)),
+    (calls::SYS_stat, Named(0)),
+    (calls::SYS_lstat, Named(0)),
     (libc::SYS_newfstatat, Relative(0)),
     (libc::SYS_statx, Relative(0)),
     (libc::SYS_statfs, Named(0)),
-    (libc::SYS_access, Named(0)),
+    (calls::SYS_access, Named(0)),
     (libc::SYS_faccessat, Relative(0)),
     (libc::SYS_faccessat2, Relative(0)),
-    (libc::SYS_readlink, Named(0)),
+    (calls::SYS_readlink, Named(0)),
     (libc::SYS_readlinkat, Relative(0)),
     (libc::SYS_chdir, Named(0)),
     (libc::SYS_getxattr, Named(0)),
     (libc::SYS_lgetxattr, Named(0)),
-    (SYS_GETXATTRAT, Relative(0)),
+    (calls::SYS_getxattrat, Relative(0)),
     (libc::SYS_listxattr, Named(0)),
     (libc::SYS_llistxattr, Named(0)),
-    (SYS_LISTXATTRAT, Relative(0)),
+    (calls::SYS_listxattrat, Relative(0)),
     (libc::SYS_inotify_add_watch, Named(1)),
 ];
 
@@ -103,16 +100,16 @@ pub(super) fn arguments(call: &Call) -> Vec<PathArgument> {
         }
         // Creating a hard link counts as a write to the source, because the file can then be
         // changed through its new name.
-        (_, libc::SYS_link) => vec![path(Named(0), write, false), entry(Intent::Create)],
+        (_, calls::SYS_link) => vec![path(Named(0), write, false), entry(Intent::Create)],
         (_, libc::SYS_linkat) => vec![
             path(Relative(0), write, follows_link(call)),
             entry(Intent::Create),
         ],
-        (_, libc::SYS_rmdir) => vec![entry(Intent::RemoveDirectory)],
+        (_, calls::SYS_rmdir) => vec![entry(Intent::RemoveDirectory)],
         (_, libc::SYS_unlinkat) if call.args[2] as i32 & libc::AT_REMOVEDIR != 0 => {
             vec![entry(Intent::RemoveDirectory)]
         }
-        (_, libc::SYS_unlink | libc::SYS_unlinkat) => vec![entry(Intent::RemoveFile)],
+        (_, calls::SYS_unlink | libc::SYS_unlinkat) => vec![entry(Intent::RemoveFile)],
         _ => vec![entry(Intent::Create)],
     }
 }
@@ -138,17 +135,20 @@ fn intent_of_open(flags: i32) -> Intent {
 pub(super) fn follows_link(call: &Call) -> bool {
     let by_flags = |at: usize| call.args[at] as i32 & libc::AT_SYMLINK_NOFOLLOW == 0;
     match call.number {
-        libc::SYS_lstat
-        | libc::SYS_readlink
+        calls::SYS_lstat
+        | calls::SYS_readlink
         | libc::SYS_readlinkat
         | libc::SYS_lgetxattr
         | libc::SYS_llistxattr => false,
-        libc::SYS_statx | SYS_GETXATTRAT | SYS_LISTXATTRAT | SYS_SETXATTRAT | SYS_REMOVEXATTRAT => {
-            by_flags(2)
-        }
-        libc::SYS_newfstatat | libc::SYS_faccessat2 | libc::SYS_fchmodat2 | libc::SYS_utimensat => {
-            by_flags(3)
-        }
+        libc::SYS_statx
+        | calls::SYS_getxattrat
+        | calls::SYS_listxattrat
+        | calls::SYS_setxattrat
+        | calls::SYS_removexattrat => by_flags(2),
+        libc::SYS_newfstatat
+        | libc::SYS_faccessat2
+        | calls::SYS_fchmodat2
+        | libc::SYS_utimensat => by_flags(3),
         libc::SYS_fchownat | libc::SYS_execveat => by_flags(4),
         libc::SYS_linkat => call.args[4] as i32 & libc::AT_SYMLINK_FOLLOW != 0,
         libc::SYS_inotify_add_watch => call.args[2] as u32 & libc::IN_DONT_FOLLOW == 0,

@@ -16,6 +16,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::geteuid;
 
+use super::arch::calls;
 use super::copies::Copies;
 use super::files::{Operand, absolute_path};
 use super::layout::is_writable;
@@ -100,7 +101,7 @@ impl State {
             _ if copies.is_empty() => None,
             libc::SYS_getdents64 => self.read_directory(call, copies)?,
             libc::SYS_getcwd => read_working_directory(call, copies)?,
-            libc::SYS_readlink => read_process_link(call, Operand::Named(0), copies)?,
+            calls::SYS_readlink => read_process_link(call, Operand::Named(0), copies)?,
             libc::SYS_readlinkat => read_process_link(call, Operand::Relative(0), copies)?,
             _ => None,
         };

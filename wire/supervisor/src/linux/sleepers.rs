@@ -119,6 +119,9 @@ impl Sleepers {
 
     /// Notes that a thread is at the entry or the exit of `call`, which has the arguments that the
     /// kernel gets. `is_virtual_sleep` says that the call stands for a sleep on the virtual clock.
+    ///
+    /// On ARM64, the address of a futex is wrong at the exit. That does no harm: a wake-up was already
+    /// noted at the entry, and a thread that leaves a wait stops again before it can sleep.
     pub(super) fn note_call(&mut self, call: &Call, is_virtual_sleep: bool) {
         self.remove(call.tid);
         match Effect::of(call) {

@@ -8,6 +8,7 @@ use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::arch::calls;
 use super::memory::{TIMESPEC, TIMEVAL};
 use super::monotonic::{BOOT, MonotonicClock};
 use super::tracer::{Answer, Call, OnExit, State};
@@ -54,11 +55,11 @@ pub(super) const WAITS: [(i64, Timeout, i32); 12] = [
     (libc::SYS_nanosleep, Timeout::Timespec(0), 0),
     (libc::SYS_clock_nanosleep, Timeout::Timespec(2), 0),
     (libc::SYS_futex, Timeout::Timespec(3), libc::ETIMEDOUT),
-    (libc::SYS_poll, Timeout::Millis(2), 0),
+    (calls::SYS_poll, Timeout::Millis(2), 0),
     (libc::SYS_ppoll, Timeout::Timespec(2), 0),
-    (libc::SYS_select, Timeout::Timeval(4), 0),
+    (calls::SYS_select, Timeout::Timeval(4), 0),
     (libc::SYS_pselect6, Timeout::Timespec(4), 0),
-    (libc::SYS_epoll_wait, Timeout::Millis(3), 0),
+    (calls::SYS_epoll_wait, Timeout::Millis(3), 0),
     (libc::SYS_epoll_pwait, Timeout::Millis(3), 0),
     (libc::SYS_epoll_pwait2, Timeout::Timespec(3), 0),
     (
@@ -212,7 +213,7 @@ pub(super) fn reads_wall_clock(call: &Call) -> bool {
         libc::CLOCK_REALTIME_COARSE,
         libc::CLOCK_TAI,
     ];
-    matches!(call.number, libc::SYS_time | libc::SYS_gettimeofday)
+    matches!(call.number, calls::SYS_time | libc::SYS_gettimeofday)
         || (call.number == libc::SYS_clock_gettime && clocks.contains(&(call.args[0] as i32)))
 }
 
@@ -230,7 +231,7 @@ impl State {
             self.clock.monotonic.tick(streak);
         }
         match call.number {
-            libc::SYS_time => {
+            calls::SYS_time => {
                 let seconds = self.clock.read_wall(call.tid).as_secs();
                 if first != 0 {
                     memory.write(first, &seconds.to_ne_bytes())?;
@@ -318,7 +319,7 @@ impl State {
             .min(FOREVER);
         let memory = call.memory();
         let args = call.args;
-        let is_select = matches!(call.number, libc::SYS_select | libc::SYS_pselect6);
+        let is_select = matches!(call.number, calls::SYS_select | libc::SYS_pselect6);
         let reports_remainder = is_select || call.number == libc::SYS_ppoll;
         // The kernel also ignores a bad address for the remainder.
         let _ = match (call.number, wait.timeout) {
@@ -356,7 +357,7 @@ impl State {
         let alarm = Timer::Alarm(process);
         let descriptor = Timer::Descriptor(process, first as i32);
         let (timer, unit, new, old) = match call.number {
-            libc::SYS_alarm => {
+            calls::SYS_alarm => {
                 let (remaining, _) = self.clock.remaining(alarm);
                 let delay = (first as u32 > 0).then(|| Duration::from_secs((first as u32).into()));
                 self.clock.arm(alarm, delay, Duration::ZERO);

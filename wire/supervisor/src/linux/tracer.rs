@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
-use super::arch::Registers;
+use super::arch::{Registers, calls};
 use super::files::{self, FileLog};
 use super::identity::TAKES_PID;
 use super::injection::run_to_exit;
@@ -544,10 +544,10 @@ impl State {
             libc::SYS_connect | libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg => {
                 self.check_destination(call)
             }
-            libc::SYS_clock_gettime | libc::SYS_gettimeofday | libc::SYS_time => {
+            libc::SYS_clock_gettime | libc::SYS_gettimeofday | calls::SYS_time => {
                 self.read_clock(call, streak)
             }
-            libc::SYS_alarm
+            calls::SYS_alarm
             | libc::SYS_setitimer
             | libc::SYS_getitimer
             | libc::SYS_timerfd_settime
@@ -559,7 +559,7 @@ impl State {
             libc::SYS_read => self.read_device(call),
             libc::SYS_getpid => Ok(Answer::Return(self.virtual_pid(process.as_raw().into()))),
             libc::SYS_getppid => Ok(Answer::Return(self.parent_pid(call))),
-            libc::SYS_getpgrp => Ok(Answer::Change(*call, OnExit::TranslatePid)),
+            calls::SYS_getpgrp => Ok(Answer::Change(*call, OnExit::TranslatePid)),
             libc::SYS_waitid => Ok(self.translate_pids(call)),
             number if TAKES_PID.contains(&number) => Ok(self.translate_pids(call)),
             number if UNAVAILABLE.contains(&number) => Err(Errno::ENOSYS),

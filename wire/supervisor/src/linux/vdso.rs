@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::Pid;
 
-use super::arch::{CLOCK_ROUTINE, CLOCK_ROUTINE_DISTANCE, Registers, SYSCALL_INSTRUCTION};
+use super::arch::{CLOCK_ROUTINE, CLOCK_ROUTINE_DISTANCE, Registers, find_call_instruction};
 use super::elf;
 use super::injection::Injector;
 use super::memory::Memory;
@@ -79,9 +79,7 @@ impl State {
         let image = read_image(Memory(pid), original)?;
         let replacement = with_own_symbols(&image).ok_or(Errno::ENOEXEC)?;
         // The vDSO makes a system call for each clock that it cannot read itself.
-        let mut code = image.windows(SYSCALL_INSTRUCTION.len());
-        let instruction = code.position(|bytes| bytes == SYSCALL_INSTRUCTION);
-        let instruction = original + instruction.ok_or(Errno::ENOEXEC)? as u64;
+        let instruction = original + find_call_instruction(&image).ok_or(Errno::ENOEXEC)? as u64;
         let mut process = Injector::new(Registers::read(pid)?, instruction);
         let address = self.map_vdso(&mut process, &replacement);
         process.finish().and(address)

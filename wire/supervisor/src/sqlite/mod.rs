@@ -34,7 +34,11 @@
 
 // Only the supervisor for Linux passes calls to the scheduler.
 #![cfg_attr(
-    not(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled"))),
+    not(all(
+        target_os = "linux",
+        any(target_arch = "x86_64", target_arch = "aarch64"),
+        not(feature = "disabled")
+    )),
     allow(dead_code, unused_imports)
 )]
 
