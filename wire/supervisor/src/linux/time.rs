@@ -217,6 +217,15 @@ pub(super) fn reads_wall_clock(call: &Call) -> bool {
         || (call.number == libc::SYS_clock_gettime && clocks.contains(&(call.args[0] as i32)))
 }
 
+/// Returns whether a call is a `ppoll` with a timeout of zero.
+///
+/// The filter lets such a `poll` through, so it does not count as the end of a busy wait. On ARM64,
+/// the C library calls `ppoll` instead, whose timeout is in memory that the filter cannot read.
+pub(super) fn polls_without_waiting(call: &Call) -> bool {
+    call.number == libc::SYS_ppoll
+        && call.memory().read_time(call.args[2], TIMESPEC) == Ok(Duration::ZERO)
+}
+
 impl State {
     /// Answers `clock_gettime`, `gettimeofday` and `time`.
     pub(super) fn read_clock(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
@@ -290,6 +299,13 @@ impl State {
         }
         if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep) {
             endless = Call::pause(call.tid);
+            // After a signal, ARM64 restarts a call with a saved first argument, which the supervisor
+            // cannot restore. So leave that argument alone. A `ppoll` without descriptors accepts any
+            // value there that could be an address, which the 32 bits of a clock's ID are.
+            endless.args[0] = match call.number {
+                libc::SYS_clock_nanosleep => (call.args[0] as u32).into(),
+                _ => call.args[0],
+            };
         }
         let deadline = match self.thread(call.tid).interrupted.take() {
             Some((restarted, wait)) if restarted == *call && !is_absolute => wait.deadline,

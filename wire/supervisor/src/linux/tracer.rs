@@ -30,7 +30,7 @@ use super::memory::Memory;
 use super::redirect::{self, Listing, Redirection};
 use super::sqlite::separate_connection;
 use super::template::{self, Forker, Role};
-use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
+use super::time::{Clock, UNAVAILABLE, Wait, create_timer, polls_without_waiting};
 use super::timerfd::TimerPipe;
 use super::turns::{Scheduling, Turn};
 use crate::{Attempt, Config, Cost, Target, Usage, sys};
@@ -495,6 +495,9 @@ impl State {
     fn enter_call(&mut self, tid: Pid) -> nix::Result<()> {
         let mut registers = Registers::read(tid)?;
         let call = registers.call();
+        if polls_without_waiting(&call) {
+            return Ok(());
+        }
         let answer = self.answer(&call);
         if self.thread(tid).clock_streak == 0 {
             self.clock.monotonic.end_busy_wait();

@@ -8,6 +8,8 @@ pub(super) mod calls;
 #[cfg_attr(target_arch = "aarch64", path = "aarch64.rs")]
 #[cfg_attr(target_arch = "x86_64", path = "x86_64.rs")]
 mod processor;
+#[cfg(test)]
+mod tests;
 
 use nix::unistd::Pid;
 use seccompiler::TargetArch;
