@@ -3,22 +3,19 @@
 The C library reads the clocks through the vDSO, without entering the kernel, where Rowlock could
 intercept the call. Rowlock hides the vDSO from a program that it starts, but a fork has inherited
 the addresses of its functions. So the child overwrites its own copy of these functions. This is
-specific to Linux on x86-64; see vdso(7) and elf(5).
+specific to Linux; see vdso(7) and elf(5).
 """
 
 import ctypes
 import os
 import struct
 
+from rowlock import _arch
+
 _AT_SYSINFO_EHDR = 33
 _SHT_DYNSYM = 11
 
-_SYSTEM_CALLS = {
-    b"__vdso_clock_gettime": 228,
-    b"__vdso_gettimeofday": 96,
-    b"__vdso_time": 201,
-    b"__vdso_getrandom": 318,
-}
+_FUNCTIONS = ["clock_gettime", "gettimeofday", "time", "getrandom"]
 
 # The fields that are needed of Elf64_Ehdr, Elf64_Phdr, Elf64_Shdr and Elf64_Sym.
 _HEADER = struct.Struct("32xQQ12xH2x")  # e_phoff, e_shoff, e_shnum
@@ -38,11 +35,10 @@ def bypass() -> None:
         return
     try:
         with open("/proc/self/mem", "r+b", buffering=0) as memory:
-            for name, address in _symbols(base).items():
-                if name in _SYSTEM_CALLS:
-                    # mov eax, NUMBER; syscall; ret
-                    code = b"\xb8" + struct.pack("I", _SYSTEM_CALLS[name]) + b"\x0f\x05\xc3"
-                    os.pwrite(memory.fileno(), code, address)
+            symbols = _symbols(base)
+            for name in _FUNCTIONS:
+                if address := symbols.get((_arch.VDSO_PREFIX + name).encode()):
+                    os.pwrite(memory.fileno(), _arch.calling_code(name), address)
     except OSError as error:
         raise OSError(
             f"cannot control the clock of the function ({error}); run the check on a system that "
