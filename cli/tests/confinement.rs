@@ -5,11 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use nix::libc::{SYS_ioctl, SYS_unshare};
+
 use crate::programs::{assert_reports, directory, run, shell_command};
 use crate::virtual_time::run_without;
-
-/// The number of the system call on x86-64.
-const UNSHARE: u32 = 272;
 
 #[test]
 fn each_run_changes_its_own_copies_of_the_files() {
@@ -76,7 +75,7 @@ fn without_user_namespaces_private_files_behave_like_real_ones() {
         project.path().display()
     );
     assert_reports(
-        &run_without(UNSHARE, &["run", "--count=1"], &command),
+        &run_without(SYS_unshare, &["run", "--count=1"], &command),
         0,
         &[" holds "],
     );
@@ -88,7 +87,7 @@ fn without_user_namespaces_a_denied_change_is_named() {
     let elsewhere = directory();
     let path = elsewhere.path().join("upload").display().to_string();
     let worker = shell_command("SELECT 1");
-    let check = |command: String| run_without(UNSHARE, &["run", "--count=1"], &command);
+    let check = |command: String| run_without(SYS_unshare, &["run", "--count=1"], &command);
     // The times of a real directory cannot be redirected.
     fs::create_dir(&path).unwrap();
     let denied = format!("denied a change to {path}");
@@ -105,10 +104,11 @@ fn without_user_namespaces_a_denied_change_is_named() {
     assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);
     fs::remove_dir(&path).unwrap();
 
-    // Landlock covers neither the mode of a file nor its flags. 16 is `ioctl`.
+    // Landlock covers neither the mode of a file nor its flags.
     fs::write(&path, "").unwrap();
-    let set_flags =
-        r#"open($f, shift); syscall(16, fileno($f), 0x40086602, $flags = pack("q", 64))"#;
+    let set_flags = format!(
+        r#"open($f, shift); syscall({SYS_ioctl}, fileno($f), 0x40086602, $flags = pack("q", 64))"#
+    );
     for change in [
         "perl -e 'open($f, shift); chmod(0, $f)'".to_owned(),
         format!("perl -e '{set_flags}'"),

@@ -6,10 +6,10 @@
 )]
 
 mod cmd;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod confinement;
 mod confirm;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod debugging;
 mod fixes;
 mod formats;
@@ -17,31 +17,31 @@ mod guarantees;
 mod help;
 mod hostile;
 mod html_option;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod idle;
 mod installation;
 mod locations;
 mod mistakes;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod network;
 mod output_safety;
 mod plans;
 mod programs;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod replays;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod scan_report;
 mod search_modes;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod services;
 mod setup;
 mod shards;
 mod stored_functions;
 mod versions;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod virtual_time;
 mod web;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 mod workers;
 
 /// Returns the `rowlock` command. It uses a real server only if its arguments ask for one. Its
@@ -53,7 +53,7 @@ fn rowlock_command() -> std::process::Command {
     command.env("ROWLOCK_FIXES", "never");
     command.env("ROWLOCK_TEST_NO_PROGRESS_LINES", "1");
     command.env("ROWLOCK_TEST_WORK_CLOCK", "1");
-    if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+    if !cfg!(target_os = "linux") {
         command.env("ROWLOCK_UNCONFINED", "1");
     }
     command

@@ -6,12 +6,10 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
+use nix::libc::{SYS_process_vm_readv, SYS_ptrace};
+
 use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
 use crate::virtual_time::run_without;
-
-/// The numbers of system calls on x86-64.
-const PTRACE: u32 = 101;
-const PROCESS_VM_READV: u32 = 310;
 
 /// Returns a listener that stands for the user's own server, and a command that connects to it.
 fn own_server() -> (TcpListener, String) {
@@ -146,7 +144,7 @@ fn a_program_can_reach_itself_but_not_other_loopback_addresses() {
 
 #[test]
 fn a_warning_precedes_the_first_program_that_cannot_be_restricted() {
-    let (_, text) = run_without(PTRACE, &["serve"], "echo started >&2");
+    let (_, text) = run_without(SYS_ptrace, &["serve"], "echo started >&2");
     let (warning, rest) = text.split_once('\n').unwrap();
     assert!(warning.starts_with("warning: Rowlock cannot keep programs away"));
     assert_eq!(rest, "started\n");
@@ -155,7 +153,7 @@ fn a_warning_precedes_the_first_program_that_cannot_be_restricted() {
 #[test]
 fn a_program_that_cannot_be_confined_is_not_started() {
     let arguments = ["run", "--setup-command=echo started >&2"];
-    let (code, text) = run_without(PROCESS_VM_READV, &arguments, "true");
+    let (code, text) = run_without(SYS_process_vm_readv, &arguments, "true");
     assert_eq!(code, 2, "{text}");
     assert!(text.contains("ROWLOCK_UNCONFINED=1"), "{text}");
     assert!(!text.contains("\nstarted"), "{text}");

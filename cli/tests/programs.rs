@@ -303,7 +303,7 @@ fn built_in_checks_apply_without_a_property() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 fn a_sqlite_file_is_not_supported_as_the_only_database() {
     let directory = directory();
     fs::write(directory.path().join("store"), "SQLite format 3\0").unwrap();

@@ -3,6 +3,10 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use nix::libc::{
+    SYS_clock_gettime, SYS_pidfd_getfd, SYS_prctl, SYS_setitimer, SYS_timer_create,
+    SYS_timerfd_create, SYS_timerfd_settime,
+};
 use rowlock_testing::wait_until;
 
 use crate::programs::{assert_reports, directory, processes_in, rowlock, run, shell_command};
@@ -422,19 +426,23 @@ fn check_alone(command: &str, forbidden: &str, options: &[&str]) -> (i32, String
     run(directory().path(), &[&common, options].concat(), command)
 }
 
-/// The number of a system call on x86-64.
-const PIDFD_GETFD: u32 = 438;
-
 /// Runs Rowlock on a shell command while a system call fails with `EPERM`, as in a container.
-pub(crate) fn run_without(call: u32, arguments: &[&str], command: &str) -> (i32, String) {
+pub(crate) fn run_without(call: i64, arguments: &[&str], command: &str) -> (i32, String) {
     // The two calls of `prctl` set `no_new_privs` and install the filter.
-    let deny = r#"$rules = pack("(SCCL)4", 32, 0, 0, 0, 21, 0, 1, shift,
+    let deny = format!(
+        r#"$rules = pack("(SCCL)4", 32, 0, 0, 0, 21, 0, 1, shift,
             6, 0, 0, 0x50001, 6, 0, 0, 0x7fff0000);
-        syscall(157, 38, 1, 0, 0, 0);
-        syscall(157, 22, 2, $filter = pack("Sx6P", 4, $rules)) == 0 and exec @ARGV; die $!"#;
+        syscall({SYS_prctl}, 38, 1, 0, 0, 0);
+        syscall({SYS_prctl}, 22, 2, $filter = pack("Sx6P", 4, $rules)) == 0 and exec @ARGV; die $!"#
+    );
     let directory = directory();
     let output = Command::new("perl")
-        .args(["-e", deny, &call.to_string(), env!("CARGO_BIN_EXE_rowlock")])
+        .args([
+            "-e",
+            &deny,
+            &call.to_string(),
+            env!("CARGO_BIN_EXE_rowlock"),
+        ])
         .args(arguments)
         .args(["--", "sh", "-c", command])
         .current_dir(directory.path())
@@ -464,13 +472,14 @@ fn a_program_that_wakes_late_sees_the_servers_time() {
 
 #[test]
 fn alarms_interval_timers_and_timerfds_are_virtual() {
-    // The system calls are `setitimer`, `timerfd_create` and `timerfd_settime`.
-    let waits = r#"perl -e '$SIG{ALRM} = sub {};
+    let waits = format!(
+        r#"perl -e '$SIG{{ALRM}} = sub {{}};
         alarm 1000; sleep;
-        syscall(38, 0, $every = pack("q4", 100, 0, 100, 0), 0); sleep; sleep; alarm 0;
-        open($timer, "<&=", syscall(283, 1, 0));
-        syscall(286, fileno($timer), 0, $every = pack("q4", 10, 0, 10, 0), 0);
-        sysread($timer, $ticks, 8) for 1..3'"#;
+        syscall({SYS_setitimer}, 0, $every = pack("q4", 100, 0, 100, 0), 0); sleep; sleep; alarm 0;
+        open($timer, "<&=", syscall({SYS_timerfd_create}, 1, 0));
+        syscall({SYS_timerfd_settime}, fileno($timer), 0, $every = pack("q4", 10, 0, 10, 0), 0);
+        sysread($timer, $ticks, 8) for 1..3'"#
+    );
     let before = shell_command("UPDATE counter SET due = now()");
     let after = shell_command(
         "SELECT round(extract(epoch FROM now() - due)) FROM counter; report slept :last",
@@ -484,19 +493,21 @@ fn alarms_interval_timers_and_timerfds_are_virtual() {
         "--setup=schema.sql",
         "--never-reports=slept *",
     ];
-    let checked = run_without(PIDFD_GETFD, &arguments, &script);
+    let checked = run_without(SYS_pidfd_getfd, &arguments, &script);
     assert_reports(&checked, 1, &["(report slept 1230)"]);
 }
 
 #[test]
 fn a_fast_timer_without_an_effect_is_coalesced() {
-    // The system call is `clock_gettime`, for the monotonic clock.
-    let waits = r#"perl -e 'sub now { syscall(228, 1, $t = "x" x 16); @t = unpack("qq", $t);
-            $t[0] + $t[1] / 1e9 }
+    // Clock 1 is the monotonic clock.
+    let waits = format!(
+        r#"perl -e 'sub now {{ syscall({SYS_clock_gettime}, 1, $t = "x" x 16); @t = unpack("qq", $t);
+            $t[0] + $t[1] / 1e9 }}
         $end = now() + 9.99;
         select(undef, undef, undef, 0.02), $ticks++ while now() < $end;
-        open($events, ">&=", $ENV{ROWLOCK_EVENT_FD});
-        print $events "ticks ", $ticks < 150 ? "coalesced" : $ticks, "\n"'"#;
+        open($events, ">&=", $ENV{{ROWLOCK_EVENT_FD}});
+        print $events "ticks ", $ticks < 150 ? "coalesced" : $ticks, "\n"'"#
+    );
     let script = format!("{waits}; {}", shell_command("UPDATE counter SET n = 1"));
     let checked = check_alone(&script, "ticks *", &[]);
     assert_reports(
@@ -508,10 +519,12 @@ fn a_fast_timer_without_an_effect_is_coalesced() {
 
 #[test]
 fn only_the_posix_timer_of_ruby_can_be_created() {
-    // The system call is `timer_create`, and the signals are `SIGALRM` and `SIGVTALRM`.
-    let creates = r#"perl -e 'open($events, ">&=", $ENV{ROWLOCK_EVENT_FD});
-        @results = map { syscall(222, 1, $event = pack("qix52", 0, $_), $id = "x" x 4) } 14, 26;
-        print $events "created @results\n"'"#;
+    // The signals are `SIGALRM` and `SIGVTALRM`.
+    let creates = format!(
+        r#"perl -e 'open($events, ">&=", $ENV{{ROWLOCK_EVENT_FD}});
+        @results = map {{ syscall({SYS_timer_create}, 1, $event = pack("qix52", 0, $_), $id = "x" x 4) }} 14, 26;
+        print $events "created @results\n"'"#
+    );
     let script = format!("{creates}; {}", shell_command("UPDATE counter SET n = 1"));
     let checked = check_alone(&script, "created * *", &[]);
     assert_reports(&checked, 1, &["(report created -1 0)"]);

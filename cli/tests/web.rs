@@ -175,7 +175,7 @@ fn a_redirect_is_noted_unless_the_request_changed_rows() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 fn a_handler_sleeps_in_virtual_time() {
     let body = "SELECT n FROM counter; sleep; UPDATE counter SET n = :last + 1";
     assert_reports(&send(&[body], &NO_LOST_UPDATE), 1, &["violated: at end"]);
@@ -187,7 +187,7 @@ fn a_handler_sleeps_in_virtual_time() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 fn timers_fire_after_the_last_response() {
     let options = [NO_LOST_UPDATE[0], NO_LOST_UPDATE[1], "--steps"];
     let check = |work: &str| send(&[&format!("respond 202; sleep; {work}")], &options);
@@ -216,7 +216,7 @@ fn a_server_error_or_a_missing_response_is_a_failure() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(target_os = "linux")]
 fn a_response_is_judged_although_a_timer_is_pending() {
     // Only the request that has read a stale value gets as far as the ending.
     let check = |ending: &str| {

@@ -7,7 +7,7 @@ import { RowlockError, assertHolds, assertNoViolation, assertViolated, check } f
 import { long, test } from "./support.cjs";
 
 const cwd = new URL("../../examples/", import.meta.url);
-const hasVirtualTime = process.platform === "linux" && process.arch === "x64";
+const hasVirtualTime = process.platform === "linux";
 const claim = {
   cwd,
   command: ["node", "drivers/claim.js"],

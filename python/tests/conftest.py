@@ -1,10 +1,10 @@
 """Long tests, time limits, the environment of the tests, and the fixtures that they share."""
 
 import os
-import platform
 import re
 import signal
 import subprocess
+import sys
 
 import pytest
 from prerequisites import require
@@ -15,7 +15,7 @@ from rowlock import find_binary
 os.environ["ROWLOCK_REAL_SERVER"] = "never"
 os.environ["ROWLOCK_REGRESSIONS"] = "off"
 os.environ["ROWLOCK_FIXES"] = "never"
-if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+if sys.platform != "linux":
     os.environ["ROWLOCK_UNCONFINED"] = "1"
 
 

@@ -2,14 +2,12 @@
 
 import asyncio
 import os
-import platform
+import sys
 
 import asyncpg
 import pytest
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 SCHEMA = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
 INCREMENT = "UPDATE counter SET n = n + $1"

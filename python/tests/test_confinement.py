@@ -24,7 +24,7 @@ import psutil
 import pytest
 from waiting import wait_until_empty
 
-from rowlock import _confinement, find_binary
+from rowlock import _arch, _confinement, find_binary
 
 pytestmark = pytest.mark.skipif(
     "ROWLOCK_UNCONFINED" in os.environ, reason="programs are not confined"
@@ -48,7 +48,8 @@ print(len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None))))
 
 def forbid_user_namespaces():
     """Makes unshare(2) fail with EPERM, as Docker does."""
-    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, 272), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
+    call = _arch.SYSTEM_CALLS["unshare"]
+    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, call), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
     _confinement.install_filter(b"".join(struct.pack("HBBI", *rule) for rule in rules))
 
 

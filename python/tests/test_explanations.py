@@ -1,14 +1,11 @@
 """The explanations of violations that episodes find."""
 
-import platform
 import sys
 
 import pytest
 from test_locations import rowlock_run
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
 
 PRELUDE = """\
 import asyncio, os, time, psycopg

@@ -1,7 +1,6 @@
 """The live mode, with a function that polls forever."""
 
 import functools
-import platform
 import sys
 import time
 
@@ -12,9 +11,7 @@ from rowlock import RowlockError, report
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(
-        (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-    ),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time"),
 ]
 
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY)"

@@ -1,7 +1,7 @@
 """Checks PyMySQL programs through the fixture."""
 
 import os
-import platform
+import sys
 import time
 from functools import partial
 
@@ -66,9 +66,7 @@ def test_a_fault_reaches_a_ping(rowlock, fault):
     assert rowlock.assert_violated(BOTH[0]).confirmation == "confirmed"
 
 
-@pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
 def test_a_ping_fails_after_an_idle_timeout(rowlock):
     rowlock.on("sim:mysql").setup(SCHEMA).process(partial(run_both, idle_timeout=5))
     rowlock.allow_no_contention().never(*BOTH).assert_violated(BOTH[0])

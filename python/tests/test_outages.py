@@ -1,6 +1,5 @@
 """Checks workers under the faults `outage` and `shutdown`."""
 
-import platform
 import subprocess
 import sys
 from datetime import datetime, timezone
@@ -11,9 +10,7 @@ import pytest
 
 from rowlock import find_binary
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 WORKER = Path(__file__).with_name("outage_worker.py")
 ROWS = "CREATE TABLE job (id int, due timestamptz)"

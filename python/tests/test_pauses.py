@@ -1,19 +1,16 @@
 """Checks programs whose bug needs a pause before one particular statement."""
 
 import os
-import platform
 import select
+import sys
 from datetime import datetime, timedelta, timezone
 
 import psycopg
 import pytest
 from pymysql.constants import COMMAND
-
 from test_mysql import connect
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
 
 
 def begin_with_timeout():

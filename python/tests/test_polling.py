@@ -1,6 +1,5 @@
 """Checks workers that poll a SQLite file or a real server forever."""
 
-import platform
 import shlex
 import subprocess
 import sys
@@ -9,9 +8,7 @@ import pytest
 
 from rowlock import find_binary
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 QUEUE = """
 import os, sqlite3, sys, time

@@ -1,8 +1,8 @@
 """Checks psycopg programs behind a transaction pooler, and with terminated sessions."""
 
-import platform
 import select
 import subprocess
+import sys
 from functools import partial
 
 import psycopg
@@ -107,9 +107,7 @@ def test_a_server_confirms_a_session_that_is_terminated_before_its_first_stateme
     assert explorer.assert_violated("it has counted").confirmation == "confirmed"
 
 
-@pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
 @pytest.mark.usefixtures("real_server")
 @pytest.mark.long
 def test_a_listener_learns_that_its_session_is_terminated(rowlock):

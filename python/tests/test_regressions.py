@@ -1,18 +1,16 @@
 """Tests the regression files of the fixture, on each kind of backend."""
 
 import os
-import platform
 import shlex
 import sqlite3
+import sys
 
 import psycopg
 import pytest
 
 from rowlock import Explorer, _explorer
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 
 def new_run(project, database, is_fixed):

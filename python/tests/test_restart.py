@@ -1,7 +1,6 @@
 """Restarts each real server, and compares what a client sees with a simulated outage."""
 
 import os
-import platform
 import re
 import shutil
 import signal
@@ -20,9 +19,7 @@ from prerequisites import require
 
 from rowlock import find_binary
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 CLIENT = [sys.executable, str(Path(__file__).with_name("restart_client.py"))]
 SETUP = [

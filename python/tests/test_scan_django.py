@@ -21,14 +21,14 @@ SOURCE = Path(__file__).with_name("scan_django")
 
 
 @pytest.fixture
-def scan(tmp_path, real_server):
+def scan_without_server(tmp_path):
     """Returns a function that runs pytest, and returns its result and the objects of the report."""
     project = shutil.copytree(SOURCE, tmp_path / "project")
     report = tmp_path / "report.json"
 
-    def run(tests, *options, **variables):
+    def run(tests, *options, on="postgres", **variables):
         command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-q", "-Werror"]
-        command += ["suite.py", "-k", tests, "--rowlock-scan", "--rowlock-on=postgres"]
+        command += ["suite.py", "-k", tests, "--rowlock-scan", f"--rowlock-on={on}"]
         if django.VERSION < (4, 2):
             # It uses modules that Python has since deprecated.
             command.append("-Wignore::DeprecationWarning")
@@ -43,6 +43,11 @@ def scan(tmp_path, real_server):
 
     run.project = project
     return run
+
+
+@pytest.fixture
+def scan(scan_without_server, real_server):
+    return scan_without_server
 
 
 def by_route(objects, kind):
@@ -91,6 +96,16 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     # Three are the pairs of buy, close and restock, and one is that of pay and upload. The test of
     # spend has other settings.
     assert objects[-1]["raced"] == 10
+
+
+@pytest.mark.long
+def test_a_race_is_found_on_the_simulator(scan_without_server):
+    result, objects = scan_without_server("test_buy", on="sim:postgres")
+    assert result.returncode == 1
+    [finding] = by_route(objects, "finding").values()
+    assert finding["kind"] == "lost"
+    assert source_of(finding, "check").endswith(".get(pk=key)")
+    assert source_of(finding, "act").endswith("# lost update")
 
 
 @pytest.mark.long

@@ -1,9 +1,9 @@
 """Checks that forked functions get seeded randomness and a controlled clock."""
 
 import os
-import platform
 import random
 import secrets
+import sys
 import time
 import uuid
 
@@ -12,9 +12,7 @@ import pytest
 
 from rowlock import report
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 SCHEMA = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0); CREATE TABLE drawn (v text)"
 TWICE = ("a value is drawn twice", "SELECT v FROM drawn GROUP BY v HAVING count(*) > 1")

@@ -1,6 +1,6 @@
 """Checks functions that share a SQLite file through the fixture."""
 
-import platform
+import sys
 import time
 from functools import partial
 
@@ -9,9 +9,7 @@ from sqlalchemy import create_engine
 
 from rowlock._drivers import sqlite_file_for
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0)"
 RUNS_ONCE = ("a job runs once", "SELECT id FROM job WHERE runs > 1")

@@ -1,14 +1,11 @@
 """Checks programs whose threads race for connections and tasks."""
 
-import platform
 import sys
 
 import pytest
 from test_explorer import SCHEMA
 
-pytestmark = pytest.mark.skipif(
-    (sys.platform, platform.machine()) != ("linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 # The threads get the connections in the order in which they finish computing, and the amounts of
 # work differ in every run unless the threads take turns.

@@ -1,17 +1,15 @@
 """A check passes only if the programs try to write a table that each query reads."""
 
 import os
-import platform
 import sqlite3
+import sys
 import time
 from functools import partial
 
 import psycopg
 import pytest
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
-)
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
 SCHEMA = """
 CREATE TABLE job (id int PRIMARY KEY, done int);

@@ -1,7 +1,7 @@
 //! Checks closures through the crate `rowlock`. These tests belong to this package so that Cargo builds
 //! the command for them.
 
-#![cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#![cfg(target_os = "linux")]
 
 mod claim_library;
 mod faults;

@@ -34,7 +34,7 @@ fn rowlock_command() -> std::process::Command {
     command.env("ROWLOCK_REAL_SERVER", "never");
     command.env("ROWLOCK_FIXES", "never");
     command.env("ROWLOCK_TEST_NO_PROGRESS_LINES", "1");
-    if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+    if !cfg!(target_os = "linux") {
         command.env("ROWLOCK_UNCONFINED", "1");
     }
     command

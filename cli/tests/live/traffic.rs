@@ -113,7 +113,7 @@ fn send_traffic(address: &str) {
     execute("TRUNCATE item");
     let _unanswered = send("/poll");
     receive(send("/items/5?token=s3cret"));
-    if cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+    if cfg!(target_os = "linux") {
         assert!(TcpStream::connect(env::var("OWN_DATABASE").unwrap()).is_err());
     }
 }

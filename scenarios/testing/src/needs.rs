@@ -32,9 +32,9 @@ pub fn needs_pooler(trial: Trial, is_needed: bool) -> Trial {
 
 /// Ignores a test on the platforms where Rowlock cannot confine a program or redirect its connections.
 pub fn needs_supervisor(trial: Trial) -> Trial {
-    if cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+    if cfg!(target_os = "linux") {
         return trial;
     }
-    let trial = trial.with_kind("needs Linux on x86-64");
+    let trial = trial.with_kind("needs Linux");
     trial.with_ignored_flag(true)
 }

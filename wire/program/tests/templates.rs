@@ -1,6 +1,6 @@
 //! Checks that a copy of a program behaves like a new start, which serves as the oracle.
 
-#![cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#![cfg(target_os = "linux")]
 
 use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream};
@@ -111,9 +111,11 @@ fn each_copy_has_the_state_of_a_new_start() {
         "syscall({}, 1, $t = ' ' x 16); unpack('qq', $t)",
         libc::SYS_clock_gettime
     );
+    let padding = std::mem::offset_of!(libc::epoll_event, u64) - size_of::<u32>();
     let epoll = format!(
-        "$epoll = syscall({}, 0); $same = syscall({}, $epoll); $counter = syscall({}, 5, 0);
-        syscall({}, $epoll, 1, $counter, $event = pack('LQ', 0x80000001, 42));
+        "$layout = 'Lx{padding}Q';
+        $epoll = syscall({}, 0); $same = syscall({}, $epoll); $counter = syscall({}, 5, 0);
+        syscall({}, $epoll, 1, $counter, $event = pack($layout, 0x80000001, 42));
         sub ready {{ syscall({}, $same, $event, 1, 0, 0, 0) }}",
         libc::SYS_epoll_create1,
         libc::SYS_dup,
@@ -122,7 +124,7 @@ fn each_copy_has_the_state_of_a_new_start() {
         libc::SYS_epoll_pwait,
     );
     let use_epoll = "open(C, '+<&=', $counter); \
-        ready(), syswrite(C, pack('Q', 1)), ready(), unpack('x4Q', $event), sysread(C, $n, 8), unpack('Q', $n)";
+        ready(), syswrite(C, pack('Q', 1)), ready(), (unpack $layout, $event)[1], sysread(C, $n, 8), unpack('Q', $n)";
     let signal_thread = format!(
         "syscall({}, $$ + 0, $real_id + 0, 10); $got",
         libc::SYS_tgkill
@@ -135,7 +137,7 @@ fn each_copy_has_the_state_of_a_new_start() {
         ),
         ("select(undef, undef, undef, 0.002)", &clock, None),
         (
-            &format!("$group = syscall({})", libc::SYS_getpgrp),
+            &format!("$group = syscall({}, 0)", libc::SYS_getpgid),
             "kill('CONT', -$group)",
             Some("1"),
         ),
