@@ -34,7 +34,7 @@
 //! installs it. It also fails if the fastest build in the clone is older than one of its sources, a
 //! manifest or the lock file. Of an executable in `ROWLOCK_BIN` or `PATH`, only the version is checked.
 //!
-//! Closures need Linux, and virtual time needs Linux on x86-64. On another processor, a pass is
+//! Closures need Linux, and virtual time needs x86-64 or ARM64. On another processor, a pass is
 //! inconclusive unless `ROWLOCK_SUPERVISOR=off` accepts real clocks. That setting turns virtual time off
 //! on every machine, so `holds` then covers no timeout and no expiring lease.
 //!

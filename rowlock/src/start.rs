@@ -39,8 +39,8 @@ where
 mod platform {
     pub(super) fn command_line(_: super::Main, _: String) -> Result<Vec<String>, String> {
         Err(
-            "Rowlock can run a closure as a separate process only on Linux; run the tests there, \
-             for example in a container, or build the code as a program and add it with `command`"
+            "Rowlock can run a closure as a separate process only on Linux; run the tests in a Linux \
+             container, as Rowlock's guide docs/how-to/macos.md shows"
                 .to_owned(),
         )
     }

@@ -399,7 +399,7 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     found.verdict = Verdict::Incomplete(IncompleteReason::NoSupervisor);
     let advice = violations.is_empty().then(|| {
         Note::hint(
-            "controlling the clocks of programs needs Linux on x86-64 with ptrace, which a \
+            "controlling the clocks of programs needs Linux with ptrace, which a \
              container or a debugger can forbid; if the code has no timer that matters, set \
              ROWLOCK_SUPERVISOR=off to accept real clocks",
         )

@@ -250,7 +250,7 @@ pub(super) fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> 
     {
         return Some(format!(
             "`{}` cannot run on a simulated clock on this system, and Rowlock needs one to check \
-             workers that never exit; a simulated clock requires Linux on x86-64 with ptrace, and \
+             workers that never exit; a simulated clock requires Linux with ptrace, and \
              ROWLOCK_SUPERVISOR must not be off",
             client.name
         ));

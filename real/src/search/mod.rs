@@ -500,7 +500,7 @@ fn check_supported_on_sqlite(case: &Case) -> Result<(), String> {
     let reason = if case.bounds.kills + case.bounds.drops > 0 {
         "SQLite runs inside the program, so no connection can be lost and no session can be terminated; allow crashes instead"
     } else if !rowlock_program::is_supervision_available() {
-        "programs on SQLite can be checked only on Linux on x86-64 with ptrace, and ROWLOCK_SUPERVISOR must not be `off`"
+        "programs on SQLite can be checked only on Linux with ptrace, and ROWLOCK_SUPERVISOR must not be `off`"
     } else {
         return Ok(());
     };

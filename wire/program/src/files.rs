@@ -149,6 +149,18 @@ pub fn is_confined() -> Result<bool, ProgramError> {
     }
 }
 
+/// Returns the words that follow "That needs" in [`ProgramError::Unconfined`], for an operating system
+/// such as `linux` or `macos`.
+pub(crate) fn confinement_needs(system: &str) -> &'static str {
+    if system == "linux" {
+        "Linux on x86-64 or ARM64 with ptrace and either user namespaces or Landlock, and \
+         ROWLOCK_SUPERVISOR must not be `off`. An x86-64 container on Apple silicon has no ptrace, so \
+         use an ARM64 image there"
+    } else {
+        "Linux, so run the check in a Linux container, as Rowlock's guide docs/how-to/macos.md shows"
+    }
+}
+
 pub(crate) fn has_consent() -> bool {
     std::env::var_os(CONSENT_VARIABLE).is_some_and(|value| value == "1")
 }
@@ -274,5 +286,16 @@ impl PrivateView {
     /// Returns the directory that the programs in the view share with this process.
     pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_of_macos_is_advised_to_use_a_container() {
+        assert!(confinement_needs("macos").contains("in a Linux container"));
+        assert!(confinement_needs("linux").contains("ptrace"));
     }
 }

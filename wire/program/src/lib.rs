@@ -549,9 +549,9 @@ pub enum ProgramError {
     #[error(
         "Rowlock runs a program many times, and here it cannot keep those runs from changing your \
          files or, on some systems, from reaching your databases and other services. That needs \
-         Linux on x86-64 with ptrace and either user namespaces or Landlock, and ROWLOCK_SUPERVISOR \
-         must not be `off`. If nothing of value is within reach, as in a disposable container, set \
-         ROWLOCK_UNCONFINED=1"
+         {}. If nothing of value is within reach, as in a container without mounted directories, \
+         set ROWLOCK_UNCONFINED=1",
+        files::confinement_needs(std::env::consts::OS)
     )]
     Unconfined,
     /// The private view of the file system, which keeps a program from changing real files, could

@@ -11,7 +11,7 @@ use crate::service::Service;
 use crate::{Endpoint, Scanning, files};
 
 const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
-    that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
+    that needs ptrace on Linux, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
     does not use the DATABASE_URL that Rowlock sets can change real data";
 
 /// An action of a program that Rowlock has blocked, such as connecting to an address that is not
