@@ -4,17 +4,22 @@
 //! No other module names a register or contains an instruction. See "Architecture calling
 //! conventions" in syscall(2).
 
+#[cfg(target_arch = "aarch64")]
+mod aarch64;
 pub(super) mod calls;
-#[cfg_attr(target_arch = "aarch64", path = "aarch64.rs")]
-#[cfg_attr(target_arch = "x86_64", path = "x86_64.rs")]
-mod processor;
 #[cfg(test)]
 mod tests;
+#[cfg(target_arch = "x86_64")]
+mod x86_64;
 
 use nix::unistd::Pid;
 use seccompiler::TargetArch;
 
+#[cfg(target_arch = "aarch64")]
+use self::aarch64 as processor;
 use self::processor::{INSTRUCTION_ALIGNMENT, RED_ZONE_BYTES, SYSCALL_INSTRUCTION, Values};
+#[cfg(target_arch = "x86_64")]
+use self::x86_64 as processor;
 use super::tracer::Call;
 
 /// The processor for which seccomp filters are compiled.
