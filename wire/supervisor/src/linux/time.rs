@@ -100,6 +100,11 @@ pub(super) struct Wait {
     timeout: Timeout,
     errno: i32,
     is_absolute: bool,
+    /// Whether the program gave the timeout in milliseconds; see [`MILLIS_EXPIRY_GRID`].
+    is_in_millis: bool,
+    /// The time that an interrupted `ppoll` has left, and that it passes if it is restarted. A new call
+    /// with another timeout can have the same registers, because they hold only the timeout's address.
+    remainder: Option<Duration>,
     has_expired: bool,
     /// Whether [`Supervisor::hold_waits`](super::Supervisor::hold_waits) has suspended the timeout
     /// of this wait, so that only an event such as input can end it.
@@ -219,7 +224,7 @@ pub(super) fn reads_wall_clock(call: &Call) -> bool {
 
 /// Returns whether a call is a `ppoll` with a timeout of zero.
 ///
-/// The filter lets such a `poll` through, so it does not count as the end of a busy wait. On ARM64,
+/// On x86-64, a `poll` with that timeout is not intercepted, and so does not end a busy wait. On ARM64,
 /// the C library calls `ppoll` instead, whose timeout is in memory that the filter cannot read.
 pub(super) fn polls_without_waiting(call: &Call) -> bool {
     call.number == libc::SYS_ppoll
@@ -300,15 +305,26 @@ impl State {
         if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep) {
             endless = Call::pause(call.tid);
             // After a signal, ARM64 restarts a call with a saved first argument, which the supervisor
-            // cannot restore. So leave that argument alone. A `ppoll` without descriptors accepts any
-            // value there that could be an address, which the 32 bits of a clock's ID are.
+            // cannot restore. So the pause keeps that argument, which it only requires to be in the range
+            // of addresses. The ID of a clock can be negative, and is therefore cut to its 32 bits.
             endless.args[0] = match call.number {
                 libc::SYS_clock_nanosleep => (call.args[0] as u32).into(),
                 _ => call.args[0],
             };
         }
-        let deadline = match self.thread(call.tid).interrupted.take() {
-            Some((restarted, wait)) if restarted == *call && !is_absolute => wait.deadline,
+        let interrupted = self.thread(call.tid).interrupted.take();
+        let restarted = interrupted.filter(|(earlier, wait)| {
+            earlier == call && !is_absolute && wait.remainder.is_none_or(|left| left == duration)
+        });
+        let is_in_millis = match restarted {
+            Some((_, wait)) => wait.is_in_millis,
+            None => {
+                matches!(timeout, Timeout::Millis(_))
+                    || calls::stands_for_poll(call.number, duration)
+            }
+        };
+        let deadline = match restarted {
+            Some((_, wait)) => wait.deadline,
             _ if duration >= FOREVER => Duration::MAX,
             _ => self.clock.elapsed() + duration,
         };
@@ -317,6 +333,8 @@ impl State {
             timeout,
             errno,
             is_absolute,
+            is_in_millis,
+            remainder: None,
             has_expired: false,
             is_held: false,
         };
@@ -352,6 +370,8 @@ impl State {
             _ => Ok(()),
         };
         if !(is_interrupted && wait.has_expired) {
+            let remainder = (call.number == libc::SYS_ppoll).then_some(remaining);
+            let wait = Wait { remainder, ..wait };
             let restart = RESTARTS.contains(&result).then_some((*call, wait));
             self.thread(call.tid).interrupted = restart;
             return result;
@@ -442,7 +462,7 @@ impl State {
         Cost::Timer.count();
         self.recent_refusals = 0;
         let is_in_millis = |tid: Pid| match self.threads[&tid].pending {
-            Some((_, OnExit::EndWait(wait))) => matches!(wait.timeout, Timeout::Millis(_)),
+            Some((_, OnExit::EndWait(wait))) => wait.is_in_millis,
             _ => false,
         };
         let grid = match timer {

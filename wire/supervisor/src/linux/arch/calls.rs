@@ -5,6 +5,10 @@
 
 #![expect(non_upper_case_globals, reason = "the names follow those in `libc`")]
 
+use std::time::Duration;
+
+use nix::libc;
+
 /// ARM64 has this call although `libc` omits it, and the C library implements `rename` with it.
 pub(crate) const SYS_renameat: i64 = if cfg!(target_arch = "aarch64") {
     38
@@ -22,6 +26,13 @@ pub(crate) const SYS_removexattrat: i64 = 466;
 /// Returns whether this processor has the system call with this number.
 pub(crate) fn exists(number: i64) -> bool {
     number >= 0
+}
+
+/// Returns whether a call with this timeout may be the C library's replacement for a missing `poll`.
+pub(crate) fn stands_for_poll(number: i64, timeout: Duration) -> bool {
+    !exists(SYS_poll)
+        && number == libc::SYS_ppoll
+        && timeout.subsec_nanos().is_multiple_of(1_000_000)
 }
 
 /// Defines the calls that only x86-64 has. On ARM64, each gets a distinct negative number that no
@@ -44,10 +55,7 @@ macro_rules! superseded {
 
         /// The name and the number of each call that only x86-64 has, and the number of its successor.
         #[cfg(test)]
-        pub(crate) const SUPERSEDED: &[(&str, i64, i64)] = {
-            use nix::libc;
-            &[$((stringify!($name), $name, $successor)),*]
-        };
+        pub(crate) const SUPERSEDED: &[(&str, i64, i64)] = &[$((stringify!($name), $name, $successor)),*];
     };
 }
 
@@ -85,7 +93,7 @@ mod tests {
     use super::*;
 
     /// The kernel's list of the calls of ARM64. A C compiler for Linux needs the package with this
-    /// file on any processor.
+    /// file on any processor. Debian calls it `linux-libc-dev`.
     const ARM64_HEADER: &str = "/usr/include/asm-generic/unistd.h";
 
     #[test]

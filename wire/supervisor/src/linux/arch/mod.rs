@@ -1,7 +1,8 @@
 //! Everything that differs between x86-64 and ARM64: registers, machine code and the set of system
 //! calls.
 //!
-//! No other module names a register or contains an instruction. See "Architecture calling
+//! Apart from one unsafe request in `sys`, no other module
+//! names a register or contains an instruction. See "Architecture calling
 //! conventions" in syscall(2).
 
 #[cfg(target_arch = "aarch64")]

@@ -8,6 +8,7 @@ use nix::libc::{SYS_clock_gettime, SYS_clock_nanosleep, SYS_nanosleep, SYS_ppoll
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::calls::SYS_poll;
 use crate::{Config, Supervisor};
 
 /// Runs a Perl script with virtual timers, calls `drive` until it has ended, and returns its output.
@@ -76,4 +77,27 @@ fn a_sleep_is_restarted_after_a_signal_without_a_handler() {
         });
         assert_eq!(output, "0 100060", "{call}");
     }
+}
+
+#[test]
+fn a_poll_after_a_handled_signal_has_its_own_timeout_in_whole_milliseconds() {
+    let script = "use IO::Poll; use Time::HiRes 'clock_gettime';
+        $SIG{ALRM} = sub {}; alarm 1; IO::Poll::_poll($_) for 60000, 10;
+        printf '%.4f', clock_gettime(1)";
+    // The alarm must not expire before the first poll has begun, nor that poll before the signal ends it.
+    let output = output_of(script, |supervisor| {
+        let call = std::fs::read_to_string(format!("/proc/{}/syscall", supervisor.id()));
+        let number = call
+            .ok()
+            .and_then(|call| call.split(' ').next()?.parse().ok());
+        let is_polling = number.is_some_and(|number| [SYS_poll, SYS_ppoll].contains(&number));
+        if is_polling
+            && supervisor
+                .next_deadline()
+                .is_some_and(|time| time.as_secs() < 2)
+        {
+            supervisor.expire_next();
+        }
+    });
+    assert_eq!(output, "100001.0110");
 }
