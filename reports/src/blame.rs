@@ -512,16 +512,16 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
     Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
-/// Returns a source location as `path:line`. For a file of a published Rust crate, the path starts
-/// at the directory of that crate, as in `queue-1.2.0/src/job.rs:7`.
+/// Returns a source location as `path:line`. For a file of a published Rust crate or Go module, the
+/// path starts at the directory of that package, as in `queue-1.2.0/src/job.rs:7`.
 fn short_place(place: &StackFrame) -> String {
     let own = place.to_string();
-    let is_rust = std::path::Path::new(&place.path)
+    let is_rust_or_go = std::path::Path::new(&place.path)
         .extension()
-        .is_some_and(|extension| extension == "rs");
-    let in_crate = library_line(place).map(str::to_owned);
-    in_crate
-        .filter(|line| is_rust && own.ends_with(line))
+        .is_some_and(|extension| extension == "rs" || extension == "go");
+    let in_package = library_line(place).map(str::to_owned);
+    in_package
+        .filter(|line| is_rust_or_go && own.ends_with(line))
         .unwrap_or(own)
 }
 
@@ -637,6 +637,13 @@ mod tests {
         let list = |texts: [&str; 2]| texts.map(str::to_owned);
         let told = answers(&list(routes), &list(ours), &list(serial)).unwrap();
         assert!(told.ends_with("in the most similar order, they get 403 and 200."));
+    }
+
+    #[test]
+    fn a_line_in_a_go_module_is_shown_without_the_module_cache() {
+        let line = "queue@v1.2.0/job.go:7";
+        let place = frame("/mod/example.com/queue@v1.2.0/job.go", 7, Some(line));
+        assert_eq!(short_place(&place), line);
     }
 
     #[test]

@@ -35,7 +35,7 @@ use crate::procfs::{self, Wait};
 use crate::ready::Ready;
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
-use crate::stack_logger::{SqliteStatement, StackLogger};
+use crate::stack_logger::{GoWrite, SqliteStatement, StackLogger};
 use crate::{
     Activity, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind, Program, ProgramError,
     Scanning, StackLogging, network,
@@ -202,6 +202,7 @@ impl Instance {
             sqlite: sqlite.clone(),
             is_server_down: *is_server_down,
             may_freeze: matches!(origin, Origin::Candidate(_)),
+            records_go_stacks: environment.is_some() || stack_logger.is_some(),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
@@ -270,13 +271,24 @@ impl Instance {
     /// [stack logger](Program::with_stack_logger) and the stack can be determined with certainty.
     ///
     /// `is_last` says whether the program has sent no later request on the connection. For a Rust
-    /// program, only the stack of that last request is known.
+    /// or Go program, only the stack of that last request is known.
     pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_last: bool) -> CallStack {
         let port = self.sockets.client_port(connection);
+        let go_write = self
+            .stack_logger
+            .as_ref()
+            .and_then(|_| self.go_write(connection));
         match &mut self.stack_logger {
-            Some(stack_logger) => stack_logger.stack(port, sql, is_last),
+            Some(stack_logger) => stack_logger.stack(port, go_write, sql, is_last),
             None => CallStack::new(),
         }
+    }
+
+    /// Returns the latest write to a connection, if the program is written in Go and runs in a virtual
+    /// environment or with a [stack logger](Program::with_stack_logger). The program must be idle.
+    pub fn go_write(&self, connection: ConnectionId) -> Option<GoWrite> {
+        let find_inode = || self.sockets.client_inode(connection);
+        GoWrite::new(self.supervisor()?.go_stack(find_inode)?)
     }
 
     /// Returns the statements on SQLite that have ended since the last call, in order, followed by those

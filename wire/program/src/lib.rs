@@ -89,7 +89,7 @@ pub use rowlock_supervisor::{
     Address, Cost, Environment, Supervisor, restore_descriptor_limit, sqlite,
 };
 pub use scanning::{DatabaseService, Scanning};
-pub use stack_logger::SqliteStatement;
+pub use stack_logger::{GoWrite, SqliteStatement};
 pub use supervised::Supervised;
 pub use transport::Transport;
 pub use warm::WarmForkServer;
@@ -358,7 +358,7 @@ impl Program {
     }
 
     /// Makes the program record the call stack of each SQL statement, for [`Instance::stack`]. This
-    /// works for Python, for Node.js, and for the closures of Rust tests that use the crate
+    /// works for Python, Node.js and Go, and for the closures of Rust tests that use the crate
     /// `rowlock`.
     ///
     /// Recording slows a program down and may change its behavior. So use such a run only to find

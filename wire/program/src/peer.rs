@@ -109,6 +109,10 @@ impl OwnerLookup {
         client: SocketAddrV4,
         server: SocketAddrV4,
     ) -> io::Result<Option<u32>> {
+        Ok(self.find(client, server)?.map(|ownership| ownership.user))
+    }
+
+    fn find(self, client: SocketAddrV4, server: SocketAddrV4) -> io::Result<Option<Ownership>> {
         let ownership = match self {
             OwnerLookup::Diagnostics => {
                 parse_ownership(&Diagnostics::open()?.query(client, server)?)
@@ -116,9 +120,20 @@ impl OwnerLookup {
             OwnerLookup::Table => search_tables(client, server)?,
         };
         // A closed socket has no inode, and is reported as root's.
-        let open = ownership.filter(|ownership| ownership.inode != 0);
-        Ok(open.map(|ownership| ownership.user))
+        Ok(ownership.filter(|ownership| ownership.inode != 0))
     }
+}
+
+/// Returns the inode number of the open loopback socket that connects `client_port` to `server_port`.
+pub(crate) fn socket_inode(client_port: u16, server_port: u16) -> Option<u64> {
+    let client = SocketAddrV4::new(Ipv4Addr::LOCALHOST, client_port);
+    let server = SocketAddrV4::new(Ipv4Addr::LOCALHOST, server_port);
+    let mut lookups = OwnerLookup::ALL.into_iter();
+    Some(
+        lookups
+            .find_map(|lookup| lookup.find(client, server).ok()?)?
+            .inode,
+    )
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags};
 use socket2::SockRef;
 
-use crate::peer::Diagnostics;
+use crate::peer::{Diagnostics, socket_inode};
 use crate::ready::Ready;
 use crate::transport::{Plain, Transport};
 use crate::{Activity, ConnectionId, Endpoint, PrivateListener, WireProtocol};
@@ -168,6 +168,12 @@ impl Sockets {
     /// Returns the port of the program's end of a connection.
     pub(crate) fn client_port(&self, id: ConnectionId) -> Option<u16> {
         Some(self.connections.get(&id)?.ports.0)
+    }
+
+    /// Returns the inode number of the program's end of a connection, unless the program has closed it.
+    pub(crate) fn client_inode(&self, id: ConnectionId) -> Option<u64> {
+        let (client, server) = self.connections.get(&id)?.ports;
+        socket_inode(client, server)
     }
 
     /// Returns whether the program has ever connected to its endpoint.

@@ -23,7 +23,8 @@ use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
 use rowlock_program::{
-    Activity, Admission, Call, ConnectionId, Environment, Exit, Files, Instance, Program, Templates,
+    Activity, Admission, Call, ConnectionId, Environment, Exit, Files, GoWrite, Instance, Program,
+    Templates,
 };
 
 use self::backlog::Backlog;
@@ -54,6 +55,8 @@ pub(super) struct Behavior {
     pub(super) requests: Vec<(usize, ClientRequest)>,
     /// The call stack of each of `requests` with its session, if the program logs call stacks.
     pub(super) stacks: Vec<(usize, CallStack)>,
+    /// The write that has sent each of `requests` with its session, if the program is written in Go.
+    pub(super) go_writes: Vec<(usize, GoWrite)>,
     /// The new calls to HTTP services.
     pub(super) calls: Vec<RecordedCall>,
     /// The sessions whose outstanding request the program has asked the server to cancel, in
@@ -114,12 +117,32 @@ pub(super) struct Behavior {
 }
 
 impl Behavior {
+    /// Returns whether the program must run again with a stack logger to locate its requests.
+    pub(super) fn needs_stack_logger(&self) -> bool {
+        self.go_writes.is_empty()
+    }
+
+    /// Returns the call stack of the request of `session` as far as it is known without a stack logger:
+    /// from the write of a Go program, or else from a comment in the statement.
+    pub(super) fn unlogged_stack(&self, session: usize, program: &Program) -> CallStack {
+        let Some((_, request)) = self.requests.iter().find(|(at, _)| *at == session) else {
+            return CallStack::new();
+        };
+        let sql = sql_of(request);
+        let write = self.go_writes.iter().find(|(at, _)| *at == session);
+        write
+            .map(|(_, write)| write.call_stack(sql, self.dialect))
+            .filter(|stack| !stack.is_empty())
+            .unwrap_or_else(|| program.stack_in_comment(sql))
+    }
+
     /// Returns the behavior of a program that does nothing.
     pub(super) fn empty(dialect: Dialect) -> Behavior {
         Behavior {
             dialect,
             requests: Vec::new(),
             stacks: Vec::new(),
+            go_writes: Vec::new(),
             calls: Vec::new(),
             canceled: Vec::new(),
             closed: Vec::new(),
@@ -533,6 +556,7 @@ impl Run {
         });
         let mut requests = Vec::new();
         let mut stacks = Vec::new();
+        let mut go_writes = Vec::new();
         for (request, link, id) in new {
             let session = *link.session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
@@ -542,6 +566,8 @@ impl Run {
             if let Some(instance) = self.program.instance_mut() {
                 let stack = instance.stack(id, sql_of(&request), is_last);
                 stacks.extend((!stack.is_empty()).then_some((session, stack)));
+                let write = instance.go_write(id).filter(|_| is_last);
+                go_writes.extend(write.map(|write| (session, write)));
             }
             requests.push((
                 session,
@@ -570,6 +596,7 @@ impl Run {
         Behavior {
             requests,
             stacks,
+            go_writes,
             calls: self.take_calls(),
             canceled: self.take_canceled(),
             closed,

@@ -37,6 +37,7 @@ mod sys;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -83,6 +84,9 @@ pub struct Config {
     /// serve as a *template* for [`Supervisor::copy`]. A program that cannot be copied, for example
     /// because it has a second thread, continues as usual. This needs `environment` and `view`.
     pub may_freeze: bool,
+    /// Whether to record the stack from which a Go process writes to a socket, for
+    /// [`Supervisor::go_stack`]. This has no effect unless another setting needs a supervisor.
+    pub records_go_stacks: bool,
 }
 
 impl Config {
@@ -259,6 +263,16 @@ pub struct Threads {
     pub held: Vec<(i32, i32)>,
     /// A number that grows whenever a thread stops for the supervisor, gets its turn or ends.
     pub generation: u64,
+}
+
+/// The stack of a goroutine at a system call.
+#[derive(Clone, Debug)]
+pub struct GoStack {
+    /// The executable of the goroutine's process.
+    pub executable: Arc<File>,
+    /// The return address of each frame, innermost first. These are the addresses that the linker has
+    /// assumed, wherever the executable was loaded.
+    pub return_addresses: Vec<u64>,
 }
 
 /// The number of connections that an outage refuses between two timers of a program. A program that

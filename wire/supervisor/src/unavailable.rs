@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Config, Threads, Usage, ViewConfig};
+use crate::{Config, GoStack, Threads, Usage, ViewConfig};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -102,6 +102,10 @@ impl Supervisor {
     }
 
     pub fn copy(&self) -> io::Result<Supervisor> {
+        match self.0 {}
+    }
+
+    pub fn go_stack(&self, _: impl FnOnce() -> Option<u64>) -> Option<GoStack> {
         match self.0 {}
     }
 

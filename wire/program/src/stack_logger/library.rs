@@ -1,13 +1,12 @@
-//! Chooses the line of a Python or Node.js library at which a statement is reported.
+//! Chooses the line of a Python, Node.js or Go library at which a statement is reported.
 //!
 //! The innermost line in a library is often the same for all its statements, because it is in a helper
 //! such as `query(sql)`, or in a method `save` that only calls the method of its base class.
 
 use std::cmp::Reverse;
-use std::fs;
 
 use super::mention::{Names, is_relay};
-use super::{Call, Frame};
+use super::{Call, Frame, read_source};
 
 /// Returns `call` with its line in a library moved to the function that is responsible for the
 /// statement, whose tables and columns are in `names`.
@@ -32,7 +31,7 @@ fn responsible_frame<'a>(call: &'a Call, names: &Names) -> Option<(&'a Frame, St
     let candidates = call.library_stack.iter().filter_map(|frame| {
         let (path, line, _, first) = frame;
         let name = path.strip_prefix(installation)?;
-        let source = fs::read_to_string(path).ok()?;
+        let source = read_source(path)?;
         let is_candidate = package(name).eq(package(file)) && !is_relay(&source, *line);
         is_candidate.then(|| {
             (

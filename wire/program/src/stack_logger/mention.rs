@@ -303,12 +303,12 @@ fn reads_session(query: &Statement<'_>) -> bool {
 }
 
 /// Returns whether the call on `line`, which is numbered from 1, only passes control on: to the method of a
-/// base class, or to a function that a decorator or a middleware has been given. Such a line does not decide
-/// which statements are sent, whatever tables its function names for its own purposes.
+/// base class, to a function that a decorator or a middleware has been given, or from an adapter to its driver.
+/// Such a line does not decide which statements are sent, whatever tables its function names for its own purposes.
 pub(super) fn is_relay(source: &str, line: u32) -> bool {
     let lines = Vec::from_iter(source.lines());
     let at = (line as usize).saturating_sub(1).min(lines.len());
-    only_calls_super(&lines, at) || only_calls_parameter(&lines, at)
+    only_calls_super(&lines, at) || only_calls_parameter(&lines, at) || forwards_query(&lines, at)
 }
 
 /// Returns whether the lines from `start` to `end` call the method with which ORMs add a condition to a
@@ -418,6 +418,20 @@ fn only_calls_parameter(lines: &[&str], at: usize) -> bool {
     parameters.contains(callee)
         && is_only_call
         && (has_rest || items.all(|item| item.is_empty() || parameters.contains(item)))
+}
+
+/// Returns whether a line of Go hands on the query and the arguments with which the parameters of its function
+/// end, as `tx.Exec(ctx, query, args...)` does in `func exec(ctx context.Context, query string, args ...any)`.
+fn forwards_query(lines: &[&str], at: usize) -> bool {
+    let forwarded = |header: &str| {
+        let (parameters, _) = header.strip_prefix("func ")?.split_once(" ...")?;
+        let (start, arguments) = parameters.rsplit_once(" string, ")?;
+        Some(format!("{}, {arguments}...)", identifiers(start).last()?))
+    };
+    let end = enclosing_lines(lines, at).pop().and_then(forwarded);
+    let call = call_at(lines, at);
+    end.and_then(|end| call.split_once(&end))
+        .is_some_and(|(before, _)| before.ends_with('(') || before.ends_with(", "))
 }
 
 /// Returns the name and the first line of the Rust function around `line`. Lines are numbered from 1.
@@ -797,6 +811,20 @@ mod tests {
         assert_eq!(rust_function(source, 8), Some(("outer", 1)));
         let source = "fn outer() {\n    fn short() {}\n    if a {\n        b()\n    }\n}";
         assert_eq!(rust_function(source, 4), Some(("outer", 1)));
+    }
+
+    #[test]
+    fn an_adapter_in_go_is_a_relay_unless_it_builds_the_query() {
+        for (call, expected) in [
+            ("return &row{t.tx.QueryRow(ctx, query, args...)}", true),
+            ("rows, err := t.tx.Query(query, args...)", true),
+            ("t.tx.Query(ctx, prefix + query, args...)", false),
+            ("t.tx.Query(ctx, subquery, args...)", false),
+            ("t.tx.Exec(ctx, lock)", false),
+        ] {
+            let source = format!("func (t *T) Get(ctx C, query string, args ...any) {{\n\t{call}");
+            assert_eq!(is_relay(&source, 2), expected, "{call}");
+        }
     }
 
     #[test]

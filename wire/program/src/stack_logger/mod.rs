@@ -11,10 +11,13 @@
 //! Rust has no way to wrap the calls of a driver. The stack logger in the crate `rowlock` therefore logs
 //! backtraces in the file `rust-log`, and [`rust`] works out the calls.
 //!
+//! A Go program logs nothing. The supervisor reads its stack at each write, and [`go`] works out the call.
+//!
 //! Statements on SQLite have a log of their own, which [`sqlite`] describes.
 
 mod backtrace;
 mod comment;
+mod go;
 mod library;
 mod mention;
 mod rust;
@@ -35,6 +38,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
+pub use self::go::GoWrite;
 use self::mention::{Names, builds_condition, chain_length, is_relay, start_of_call};
 use self::rust::Senders;
 use self::sqlite::RunningStatements;
@@ -49,7 +53,7 @@ const CALL_LINES_MAX: usize = 20;
 type Frame = (String, u32, Option<String>, u32);
 
 /// A call to a driver that is in progress.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 struct Call {
     id: String,
     /// The program's port of the connection, if it is known.
@@ -123,8 +127,7 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     for (path, line, function, first) in frames {
         // The source is only analyzed, and none of it ends up in a report. So it is safe to read a
         // file outside the project.
-        let source = fs::read(path).ok();
-        let source = source.as_deref().map(String::from_utf8_lossy);
+        let source = read_source(path);
         let start = source
             .as_ref()
             .map_or(*line, |text| start_of_call(text, *first, *line));
@@ -167,6 +170,17 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
     stack.extend(view.and_then(View::frame));
     stack
+}
+
+/// Returns the text of a source file. The program chooses `path`, so this refuses a device, a named pipe
+/// and a huge file.
+fn read_source(path: &str) -> Option<String> {
+    const BYTES_MAX: u64 = 256 << 20;
+    let metadata = fs::metadata(path).ok()?;
+    if !metadata.is_file() || metadata.len() > BYTES_MAX {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
 }
 
 /// Extends the excerpt of `frame` to the end of its call. `source` is the content of its file.
@@ -323,7 +337,17 @@ impl StackLogger {
 
     /// Returns the stack of the call that waits for the reply to `sql` on the connection from `port`.
     /// `is_last` tells whether the program has sent no later request on that connection.
-    pub(crate) fn stack(&mut self, port: Option<u16>, sql: &str, is_last: bool) -> CallStack {
+    /// `go_write` is the latest write to the connection, if a Go program has made it.
+    pub(crate) fn stack(
+        &mut self,
+        port: Option<u16>,
+        go_write: Option<GoWrite>,
+        sql: &str,
+        is_last: bool,
+    ) -> CallStack {
+        if let Some(write) = go_write.filter(|_| is_last) {
+            return write.call_stack(sql, self.dialect);
+        }
         self.read_logs();
         if self.log.is_damaged || self.rust_log.is_damaged {
             return CallStack::new();

@@ -25,7 +25,6 @@ use crate::explore::client::Client;
 use crate::explore::playback::Transcript;
 use crate::explore::recording::effects::kind_of;
 use crate::explore::recording::timeouts::{self, Stimulus, Wait};
-use crate::explore::requests::sql_of;
 use crate::explore::run::{Behavior, Run, Source, WhenIdle};
 use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::supervision::Denials;
@@ -374,7 +373,8 @@ impl Histories {
 
     /// Returns the call stack of each of these requests, which is empty if it is unknown.
     pub(super) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
-        let wanted = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
+        let mut wanted = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
+        wanted.retain(|id| self.steps[*id].0.behavior.needs_stack_logger());
         let mut logged = BTreeMap::new();
         let mut limits = self.client.limits.clone();
         limits.deadline = limits
@@ -387,13 +387,10 @@ impl Histories {
         }
         let stack = |origin: &RequestOrigin| {
             let found = logged.get(&(origin.step, origin.session)).cloned();
-            found.or_else(|| {
-                let mut requests = self.steps[origin.step].0.behavior.requests.iter();
-                let (_, request) = requests.find(|(at, _)| *at == origin.session)?;
-                Some(self.client.program.stack_in_comment(sql_of(request)))
-            })
+            let behavior = &self.steps[origin.step].0.behavior;
+            found.unwrap_or_else(|| behavior.unlogged_stack(origin.session, &self.client.program))
         };
-        Vec::from_iter(origins.iter().map(|o| stack(o).unwrap_or_default()))
+        origins.iter().map(stack).collect()
     }
 
     /// Runs the program again with call stack logging, gives it the inputs of `steps`, and adds the

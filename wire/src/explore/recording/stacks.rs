@@ -14,7 +14,7 @@ use super::pair::Driver;
 use super::seed_comparison::bind_symbols;
 use super::timeouts::{self, Stimulus, Wait};
 use super::{Input, NodeId, Recording, check_repetition, have_same_form};
-use crate::explore::requests::{describe_request, sql_of};
+use crate::explore::requests::describe_request;
 use crate::explore::run::Behavior;
 use crate::explore::stop::ProgramLimits;
 use crate::explore::tokens::Tokens;
@@ -88,7 +88,7 @@ impl Recording {
         // Start with the deepest nodes, which have the highest IDs. The run to a node also collects
         // the stacks of its ancestors.
         for &node in nodes.iter().rev() {
-            if !tried.contains(&node) {
+            if !tried.contains(&node) && self.recorded(node).behavior.needs_stack_logger() {
                 let path = &self.path_to(node)[1..];
                 tried.extend(path.iter().copied());
                 // If this run fails, that of another instance can still locate the shared steps.
@@ -100,13 +100,15 @@ impl Recording {
         let stack = |origin: &RequestOrigin| {
             let mut stacks = logged.get(&origin.step).into_iter().flatten();
             let found = stacks.find(|(at, stack)| *at == origin.session && !stack.is_empty());
-            found.map(|(_, stack)| stack.clone()).or_else(|| {
-                let mut requests = self.recorded(origin.step).behavior.requests.iter();
-                let (_, request) = requests.find(|(at, _)| *at == origin.session)?;
-                Some(self.program.stack_in_comment(sql_of(request)))
-            })
+            match found {
+                Some((_, stack)) => stack.clone(),
+                None => self
+                    .recorded(origin.step)
+                    .behavior
+                    .unlogged_stack(origin.session, &self.program),
+            }
         };
-        Vec::from_iter(origins.iter().map(|o| stack(o).unwrap_or_default()))
+        origins.iter().map(stack).collect()
     }
 
     /// Runs the program again along `path` with call stack logging, and returns the stacks of each

@@ -17,6 +17,11 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
     digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
+/// Returns the address at which the file that starts with `header` begins to run, as the linker has assumed it.
+pub(super) fn entry_point(header: &[u8]) -> u64 {
+    number(&header[24..32])
+}
+
 /// Returns the offsets of the table of sections in the file that starts with `header`.
 pub(super) fn section_table(header: &[u8]) -> Range<usize> {
     let start = number(&header[40..48]) as usize;

@@ -13,7 +13,7 @@ use super::arch::{FILTER_TARGET, calls};
 use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
-use super::paths::{EXECUTIONS, LOOKUPS};
+use super::paths::LOOKUPS;
 use super::redirect::NAMING_CALLS;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use super::{sqlite, template};
@@ -132,9 +132,9 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
     Ok(rules)
 }
 
-/// Compiles a filter for the calls that execute a file.
-pub(super) fn for_executions() -> Result<BpfProgram, BackendError> {
-    stop_at(EXECUTIONS.map(|(number, _)| (number, vec![])).into())
+/// Compiles a filter that selects the system calls `numbers`, whatever their arguments.
+pub(super) fn for_calls(numbers: &[i64]) -> Result<BpfProgram, BackendError> {
+    stop_at(numbers.iter().map(|number| (*number, vec![])).collect())
 }
 
 /// Returns a filter as an array of `sock_filter`.

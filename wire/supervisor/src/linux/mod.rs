@@ -9,6 +9,7 @@
 //! * `template` freezes a program that has started, and makes copies of it.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
+//! * `go_stacks` records the stacks from which a Go program writes to its sockets.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
 //! * `view` protects the real files from changes, with the mounts that `overlay` makes on the
@@ -22,6 +23,7 @@ mod copies;
 mod elf;
 mod files;
 mod filter;
+mod go_stacks;
 mod identity;
 mod injection;
 mod ipc;
@@ -63,7 +65,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use self::template::Role;
 use self::tracer::State;
 pub use self::view::{Layer, View, can_confine};
-use crate::{Config, Threads, Usage, sys};
+use crate::{Config, GoStack, Threads, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -372,6 +374,17 @@ impl Supervisor {
     /// Returns what the program has done outside its own processes.
     pub fn usage(&self) -> Usage {
         lock(&self.state).usage.clone()
+    }
+
+    /// Returns the stack of the latest write of a Go process to a socket. There is none without
+    /// [`Config::records_go_stacks`]. `find_inode` returns the inode number of the socket, and is not
+    /// called for a program without such writes.
+    pub fn go_stack(&self, find_inode: impl FnOnce() -> Option<u64>) -> Option<GoStack> {
+        let stacks = &lock(&self.state).go_stacks.by_socket;
+        if stacks.is_empty() {
+            return None;
+        }
+        stacks.get(&find_inode()?).cloned()
     }
 
     /// Returns the files that the program has opened for writing in its private view of the file

@@ -62,7 +62,7 @@ pub(super) fn is_lookup(number: i64) -> bool {
 
 /// Makes a thread allocate the [buffer](super::tracer::Thread::scratch) to which the supervisor
 /// writes redirected paths, and then repeat its system call.
-fn map_scratch(call: &Call) -> Answer {
+pub(super) fn map_scratch(call: &Call) -> Answer {
     let protection = (libc::PROT_READ | libc::PROT_WRITE) as u64;
     let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
     let args = [0, 2 * PATH_BYTES, protection, flags, u64::MAX, 0];
@@ -74,6 +74,33 @@ fn map_scratch(call: &Call) -> Answer {
         },
         OnExit::EndScratch,
     )
+}
+
+/// Makes all threads of a process stop at the system calls `numbers` too, and makes the calling thread
+/// repeat `call` afterward. `scratch` is the buffer that [`map_scratch`] has given that thread.
+pub(super) fn add_filter(call: &Call, scratch: u64, numbers: &[i64]) -> nix::Result<Answer> {
+    let filter = filter::for_calls(numbers).map_err(|_| Errno::EINVAL)?;
+    let header = [filter.len() as u64, scratch + FILTER_HEADER_BYTES].map(u64::to_ne_bytes);
+    call.memory().write(
+        scratch,
+        &[header.concat(), filter::to_bytes(&filter)].concat(),
+    )?;
+    let args = [
+        libc::SECCOMP_SET_MODE_FILTER.into(),
+        libc::SECCOMP_FILTER_FLAG_TSYNC,
+        scratch,
+        0,
+        0,
+        0,
+    ];
+    Ok(Answer::Change(
+        Call {
+            number: libc::SYS_seccomp,
+            args,
+            ..*call
+        },
+        OnExit::Repeat,
+    ))
 }
 
 impl State {
@@ -130,29 +157,9 @@ impl State {
         let Some(scratch) = self.thread(call.tid).scratch else {
             return Ok(map_scratch(call));
         };
-        let filter = filter::for_executions().map_err(|_| Errno::EINVAL)?;
-        let header = [filter.len() as u64, scratch + FILTER_HEADER_BYTES].map(u64::to_ne_bytes);
-        call.memory().write(
-            scratch,
-            &[header.concat(), filter::to_bytes(&filter)].concat(),
-        )?;
+        let answer = add_filter(call, scratch, &EXECUTIONS.map(|(number, _)| number))?;
         self.stops_at_executions = true;
-        let args = [
-            libc::SECCOMP_SET_MODE_FILTER.into(),
-            libc::SECCOMP_FILTER_FLAG_TSYNC,
-            scratch,
-            0,
-            0,
-            0,
-        ];
-        Ok(Answer::Change(
-            Call {
-                number: libc::SYS_seccomp,
-                args,
-                ..*call
-            },
-            OnExit::Repeat,
-        ))
+        Ok(answer)
     }
 
     /// Returns the null-terminated path to pass to the kernel in place of one path argument of a

@@ -52,13 +52,20 @@ fn read(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn contains_runtime(file: &File) -> io::Result<bool> {
+/// Returns the sections of a file, and the index of the section that has their names. A file in another
+/// format than ELF has no sections.
+fn read_sections(file: &File) -> io::Result<(Vec<elf::Section>, usize)> {
     let header = read(file, 0, elf::HEADER_BYTES)?;
     if !header.starts_with(&MAGIC) {
-        return Ok(false);
+        return Ok((Vec::new(), 0));
     }
     let table = elf::section_table(&header);
     let sections = elf::sections(&read(file, table.start as u64, table.len())?);
+    Ok((sections, number(&header[62..64]) as usize))
+}
+
+fn contains_runtime(file: &File) -> io::Result<bool> {
+    let (sections, _) = read_sections(file)?;
     for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
         for symbol in INTERFACES {
             if exports(file, hash_table.offset, symbol)? {
@@ -66,7 +73,13 @@ fn contains_runtime(file: &File) -> io::Result<bool> {
             }
         }
     }
-    let Some(names) = sections.get(number(&header[62..64]) as usize) else {
+    contains_go(file)
+}
+
+/// Returns whether an executable or a library contains Go's runtime.
+pub(super) fn contains_go(file: &File) -> io::Result<bool> {
+    let (sections, names) = read_sections(file)?;
+    let Some(names) = sections.get(names) else {
         return Ok(false);
     };
     Ok(sections.iter().any(|section| {

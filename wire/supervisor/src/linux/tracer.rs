@@ -21,6 +21,7 @@ use rand_core::SeedableRng;
 
 use super::arch::{Registers, calls};
 use super::files::{self, FileLog};
+use super::go_stacks::GoStacks;
 use super::identity::TAKES_PID;
 use super::injection::run_to_exit;
 use super::ipc::IPC;
@@ -172,6 +173,7 @@ pub(super) struct State {
     pub(super) timer_pipes: BTreeSet<u64>,
     pub(super) usage: Usage,
     pub(super) files: FileLog,
+    pub(super) go_stacks: GoStacks,
     /// The latest listing of each directory with private entries, by the process and the descriptor that read it.
     pub(super) listings: BTreeMap<(Pid, i32, PathBuf), Listing>,
     /// Whether the program has the second seccomp filter, which intercepts `execve` so that its
@@ -261,6 +263,7 @@ impl State {
             timer_pipes: BTreeSet::new(),
             usage: Usage::default(),
             files: FileLog::default(),
+            go_stacks: GoStacks::default(),
             listings: BTreeMap::new(),
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
@@ -398,6 +401,7 @@ impl State {
             self.unannounced.remove(&tid);
             self.leaving.remove(&tid);
             self.clock.forget(tid);
+            self.go_stacks.forget(tid);
             if self.processes.first() == Some(&tid) {
                 self.exit_status.get_or_insert(ExitStatus::from_raw(status));
             }
@@ -449,6 +453,7 @@ impl State {
 
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
         self.end_sqlite_thread(tid);
+        self.go_stacks.forget(tid);
         // The thread that called `execve` has taken over the ID of its process, and is alone.
         self.threads
             .retain(|other, thread| *other == tid || thread.process != tid);
@@ -520,6 +525,9 @@ impl State {
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
         self.watch_for_copies(call);
+        if let Some(answer) = self.watch_go_writes(call)? {
+            return Ok(answer);
+        }
         let redirected = match self.redirect(call)? {
             Redirection::Call(redirected) => redirected,
             Redirection::Answered(answer) => return Ok(answer),

@@ -105,6 +105,10 @@ impl Values {
         self.general.pc
     }
 
+    pub(super) fn frame_pointer(&self) -> u64 {
+        self.general.regs[29]
+    }
+
     pub(super) fn stack_pointer(&self) -> u64 {
         self.general.sp
     }

@@ -115,6 +115,10 @@ impl Registers {
         self.values.program_counter()
     }
 
+    pub(super) fn frame_pointer(&self) -> u64 {
+        self.values.frame_pointer()
+    }
+
     pub(super) fn stack_pointer(&self) -> u64 {
         self.values.stack_pointer()
     }

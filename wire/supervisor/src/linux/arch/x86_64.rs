@@ -89,6 +89,10 @@ impl Values {
         self.0.rip
     }
 
+    pub(super) fn frame_pointer(&self) -> u64 {
+        self.0.rbp
+    }
+
     pub(super) fn stack_pointer(&self) -> u64 {
         self.0.rsp
     }
