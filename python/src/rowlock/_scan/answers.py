@@ -47,7 +47,8 @@ def status_of(value: object) -> int:
 def of_value(value: object) -> Response:
     # Every integer is replaced by the string "int", so that it is not compared. Even correct code
     # can return a number that depends on the order of concurrent calls, such as a count of rows, or
-    # a balance that it reads again after its commit.
+    # a balance that it reads again after its commit. `HIDDEN_INTEGER` in
+    # model/oracle/src/matching.rs has the same text.
     result = loads(dumps(outline(value)), parse_int=lambda _: "int")
     body = dumps({"result": result})
     return Response(status_of(value), body=body.encode())
