@@ -9,6 +9,7 @@ names the lock, because the scan cannot tell whether the lock protects the right
 
 from __future__ import annotations
 
+import enum
 import functools
 import re
 import sys
@@ -113,29 +114,54 @@ class RedisKey(NamedTuple):
     is_fake: bool
 
 
-class RedisKeys:
-    """Tracks the keys of Redis that one request changes, in order to recognize a lock among them.
+class KeyChange(enum.Enum):
+    """The ways in which a command can change a key of Redis."""
 
-    Attributes:
-        lock: A key that the request has set on condition that it did not exist, or that it has set
-            before an SQL write and changed again afterward. A key on a server takes precedence.
-    """
+    # It sets the key only if the key does not exist, as `SET NX` does.
+    CLAIM = enum.auto()
+    # It adds to a counter or a set, as a rate limiter does. That never releases a lock.
+    ADD = enum.auto()
+    REMOVE = enum.auto()
+    OTHER = enum.auto()
+
+
+class RedisKeys:
+    """Tracks the keys of Redis that one request changes, to recognize a lock among them."""
 
     def __init__(self) -> None:
-        self.lock: RedisKey | None = None
-        self._set: set[RedisKey] = set()
-        self._set_before_write: set[RedisKey] = set()
+        self._locks: list[RedisKey] = []
+        self._claimed: set[RedisKey] = set()
+        # The keys that the request has set, each with the script that has set it, if one has.
+        self._set: dict[RedisKey, str | None] = {}
+        self._set_before_write: dict[RedisKey, str | None] = {}
+
+    @property
+    def lock(self) -> RedisKey | None:
+        """A key that seems to serve as a lock. A key on a server takes precedence.
+
+        The request has either claimed the key before an SQL write, or claimed and released it, or
+        set it before an SQL write and released it afterward.
+        """
+        held = sorted(self._claimed.intersection(self._set_before_write))
+        return min([*self._locks, *held], key=lambda key: key.is_fake, default=None)
 
     def note_sql_write(self) -> None:
         self._set_before_write |= self._set
 
-    def note_change(self, key: RedisKey, *, is_conditional: bool, is_removal: bool) -> None:
-        is_lock = is_conditional or key in self._set_before_write
-        if is_lock and (self.lock is None or not key.is_fake):
-            self.lock = key
+    def note_change(self, key: RedisKey, change: KeyChange, script: str | None = None) -> None:
+        """Notes a command. `script` identifies the Lua script that the command runs, if any."""
+        if change is KeyChange.CLAIM:
+            self._claimed.add(key)
+        elif change is KeyChange.ADD:
+            # A rate limiter creates its counter with `SET NX`, and then increments it.
+            self._claimed.discard(key)
+        elif key in self._claimed or key in self._set_before_write:
+            # The script that takes a lock does not also release it.
+            if script is None or script != self._set_before_write.get(key):
+                self._locks.append(key)
         # A cached value is often removed both before and after a write, and that takes no lock.
-        if not is_removal:
-            self._set.add(key)
+        if change is not KeyChange.REMOVE:
+            self._set[key] = script
 
 
 def _describe() -> str:

@@ -14,8 +14,9 @@ from collections.abc import Sequence
 from traceback import walk_stack
 from typing import Any
 
-from rowlock._scan import locks, sources
+from rowlock._scan import sources
 from rowlock._scan.guard import guard, text_of
+from rowlock._scan.locks import KeyChange, RedisKey
 from rowlock._scan.recorder import session
 
 # The modules of redis-py that define clients and pipelines. Older versions lack some of them.
@@ -26,9 +27,13 @@ _CLASSES = ("Redis", "Pipeline", "RedisCluster", "ClusterPipeline")
 _SHARED_CACHES = ("cachelib", "django.core.cache", "django_redis", "flask_caching")
 
 # The commands with which an application can take or release a lock.
-_CONDITIONAL = {"SETNX", "HSETNX", "MSETNX"}
-_REMOVING = {"DEL", "GETDEL", "HDEL", "SREM", "UNLINK", "ZREM"}
-_SETTING = set("DECR DECRBY GETSET HSET INCR INCRBY PSETEX SADD SET SETEX ZADD".split())
+_CHANGES = {
+    **dict.fromkeys(["HSETNX", "MSETNX", "SETNX"], KeyChange.CLAIM),
+    **dict.fromkeys(["HINCRBY", "INCR", "INCRBY", "SADD", "ZADD"], KeyChange.ADD),
+    **dict.fromkeys(["DEL", "GETDEL", "HDEL", "SREM", "UNLINK", "ZREM"], KeyChange.REMOVE),
+    **dict.fromkeys("DECR DECRBY GETSET HSET PSETEX SET SETEX".split(), KeyChange.OTHER),
+}
+_SCRIPTS = ("EVAL", "EVALSHA")
 
 
 def install() -> None:
@@ -61,22 +66,20 @@ def _note(client: Any, words: Sequence[object]) -> None:
     if not (keys := _changed_keys(command, words[1:])) or _is_in_shared_cache():
         return
     has_nx = command == "SET" and any(_text(option).upper() == "NX" for option in words[3:])
+    change = KeyChange.CLAIM if has_nx else _CHANGES.get(command, KeyChange.OTHER)
+    script = _text(words[1]) if command in _SCRIPTS else None
     for request in list(session.running):
         for key in keys:
-            request.redis_keys.note_change(
-                locks.RedisKey(_text(key), _is_fake(client)),
-                is_conditional=has_nx or command in _CONDITIONAL,
-                is_removal=command in _REMOVING,
-            )
+            request.redis_keys.note_change(RedisKey(_text(key), _is_fake(client)), change, script)
 
 
 def _changed_keys(command: str, arguments: Sequence[object]) -> Sequence[object]:
     if command in ("DEL", "UNLINK"):
         return arguments
     # A script is followed by the number of the keys that it may change, and by those keys.
-    if command in ("EVAL", "EVALSHA"):
+    if command in _SCRIPTS:
         return arguments[2 : 2 + int(_text(arguments[1]))]
-    return arguments[:1] if command in _CONDITIONAL | _REMOVING | _SETTING else ()
+    return arguments[:1] if command in _CHANGES else ()
 
 
 def _is_in_shared_cache() -> bool:
