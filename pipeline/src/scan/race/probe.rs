@@ -105,17 +105,6 @@ impl Prober<'_, '_> {
             Err(ProbeError::Run(ProxyError::Invalid(_))) if spec.race.basis.limit.is_some() => {}
             Err(ProbeError::Run(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
             Err(ProbeError::Run(_)) => {
-                // A busy machine can cause this timeout, so it must not let a pull request pass.
-                let has_timed_out = timeout.is_some_and(|end| end <= Instant::now());
-                if has_timed_out && spec.requests[0].role.has_changed_route() {
-                    let reason =
-                        "the request did not end when the scan looked for a limit such as a quota";
-                    lock(self.racer.context.results).deny_probe(
-                        self.assignment.position,
-                        spec,
-                        reason.to_owned().into(),
-                    );
-                }
                 self.is_stopped = true;
                 self.gap = Some(Gap::Unrepeatable);
             }
@@ -187,6 +176,7 @@ pub(crate) fn run(
     let specs = specs.unwrap_or_else(|panic| {
         prober.racer.discard_server(&probe.spec);
         lock(prober.racer.context.results).skip_limit(&probe.spec, &panic.to_string());
+        prober.gap = Some(Gap::Unrepeatable);
         Vec::new()
     });
     prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
@@ -197,7 +187,7 @@ pub(crate) fn run(
         results.deny_probe(assignment.position, &probe.spec, reason_for(&denial));
     }
     if let Some(gap) = prober.gap {
-        results.add_gap(gap, &probe.spec);
+        results.add_gap(assignment.position, gap, &probe.spec);
     }
     prober.failure.map_or(Ok(specs), Err)
 }

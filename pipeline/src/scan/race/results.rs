@@ -164,6 +164,8 @@ impl Results {
             }
             // Another machine would run this race, so the scan must not pass without it.
             (None, Coverage::Skipped(Reason::Machine { .. })) => {}
+            // A pull request must not pass without the race of a changed route at its limit.
+            (None, _) if spec.race.basis.limit.is_some() && spec.is_affected() => {}
             (None, Coverage::Skipped(reason)) if !reason.is_external() => {
                 // If a request fails on rows that the scan has computed, or in a speculative pair,
                 // that is not the application's fault. It only gets a remark, and does not count as
@@ -194,13 +196,23 @@ impl Results {
         self.notes.insert(note);
     }
 
-    /// Records that a restriction of this machine ([`Reason::Machine`]) or a timeout has prevented
+    /// Records that a restriction of this machine ([`Reason::Machine`]) or a failure has prevented
     /// the search for further races of a request. The report counts that as a skipped race.
     pub(crate) fn deny_probe(&mut self, at: Position, spec: &RaceSpec, reason: Reason) {
         self.denied_probes.insert(at, spec.skipped(reason));
     }
 
-    pub(crate) fn add_gap(&mut self, gap: Gap, spec: &RaceSpec) {
+    /// Records why the probe at the position `at` has not finished. In a pull request, a failed
+    /// request counts as a skipped race, since a busy machine can cause that failure.
+    pub(crate) fn add_gap(&mut self, at: Position, gap: Gap, spec: &RaceSpec) {
+        if gap == Gap::Unrepeatable && spec.is_affected() {
+            let reason = "the request failed or did not end when the scan looked for a limit such \
+                          as a quota";
+            self.denied_probes
+                .entry(at)
+                .or_insert_with(|| spec.skipped(reason.to_owned().into()));
+            return;
+        }
         let routes = spec.race.routes.iter().cloned();
         self.gaps.entry(gap).or_default().extend(routes);
     }
@@ -281,6 +293,7 @@ mod tests {
             ("pair", true, machine(), [1, 0, 0]),
             ("a", false, departed(), [1, 0, 0]),
             ("limit", false, departed(), [0, 1, 0]),
+            ("limit-changed", false, departed(), [1, 0, 0]),
             ("pair", true, departed(), [0, 0, 1]),
             ("limit", true, Reason::OutOfTime, [1, 0, 0]),
         ] {
@@ -296,6 +309,17 @@ mod tests {
                 ],
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_failed_probe_is_a_skipped_race_only_in_a_pull_request() {
+        for (name, expected) in [("a", (0, 1)), ("changed", (1, 0))] {
+            let mut results = Results::default();
+            results.add_gap((0, 0), Gap::Unrepeatable, &spec(name));
+            let mut report = ScanReport::default();
+            results.complete(&mut report);
+            assert_eq!((report.races.len(), report.notes.len()), expected);
         }
     }
 

@@ -58,6 +58,13 @@ impl RaceSpec {
         self.requests.len() > 1
     }
 
+    /// Returns whether a request was selected because a pull request affects it.
+    pub(crate) fn is_affected(&self) -> bool {
+        self.requests
+            .iter()
+            .any(|request| request.role.impact.is_some())
+    }
+
     /// Returns whether the requests come from tests that have generated different values.
     pub(crate) fn swaps_generated_values(&self) -> bool {
         self.is_pair() && !self.swap.is_empty()
