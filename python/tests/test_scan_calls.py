@@ -172,20 +172,18 @@ def test_a_function_is_excused_only_if_every_caller_holds_a_lock(
         for sql in statements:
             shop.write_after(sql, is_open)
 
-    visits = {visit for call in record(test).requests for visit in call.locks.visits}
-    assert (sources.place(shop.write.__code__) in locks.always_locked(visits)) == expected
+    recorded = record(test).requests
+    assert all(lock_around(shop.write, call) for call in recorded) == expected
 
 
-def test_the_direct_call_of_a_locked_function_is_no_caller_without_a_lock():
-    visits = {("outer", "", "a lock"), ("inner", "", "a lock"), ("inner", "outer", "")}
-    assert locks.always_locked(visits) == {"outer": "a lock", "inner": "a lock"}
-    assert locks.always_locked(visits | {("outer", "", "")}) == {}
+def lock_around(function, request):
+    return dict(request.locks.visits)[sources.place(function.__code__)]
 
 
 def test_a_lock_is_named_by_the_line_that_takes_it(shop, record):
     [call] = record(lambda: shop.write_after("SELECT n FROM t FOR UPDATE", True)).requests
-    [lock] = locks.always_locked(call.locks.visits).values()
-    assert lock == "the lock that `write_after` takes at shop.py:23"
+    lock = lock_around(shop.write, call)
+    assert lock == locks.Lock("the lock that `write_after` takes at shop.py:23", is_on_rows=True)
 
 
 @pytest.mark.parametrize("module", ["redis.client", "fakeredis"])
@@ -225,8 +223,7 @@ def test_which_keys_of_redis_count_as_a_lock(shop, record, module, steps, is_loc
 
 
 @pytest.mark.parametrize("method", ["delete", "incr"])
-def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, monkeypatch, method):
-    monkeypatch.setattr(recorder.session, "is_noting", True)
+def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, method):
     cache = type("Cache", (), {"add": lambda *_: True, method: lambda *_: None})()
     recorder.observe_locks(type(cache))
 
@@ -238,7 +235,8 @@ def test_an_entry_of_a_cache_is_a_lock_until_it_changes(shop, record, monkeypatc
             shop.write()
 
     [request] = record(test).requests
-    assert set(locks.always_locked(request.locks.visits)) == {sources.place(shop._private.__code__)}
+    assert lock_around(shop._private, request).is_on_rows is False
+    assert (sources.place(shop.write.__code__), None) in request.locks.visits
 
 
 def test_a_call_under_a_lock_of_its_test_is_skipped(shop, record):

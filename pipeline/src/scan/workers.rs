@@ -109,6 +109,9 @@ impl Scan<'_> {
 
     /// Plans the races of a test, and returns when the test may go on.
     pub(super) fn add(&self, test: Test, depth: Depth) {
+        lock(&self.results)
+            .locks
+            .extend(test.requests.iter().map(|request| request.locks.clone()));
         let wait = test.wait;
         let work = {
             let mut planner = lock(&self.planner);

@@ -364,6 +364,7 @@ pub(crate) mod tests {
                 outside_transaction: Vec::new(),
                 was_denied: false,
                 caller: Default::default(),
+                locks: Default::default(),
                 redis_lock: None,
                 choices: BTreeSet::new(),
                 input: String::new(),

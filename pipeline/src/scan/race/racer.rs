@@ -505,9 +505,7 @@ impl RaceAttempt<'_> {
         for occurrence in &self.report.occurrences {
             // In a scan of a pull request, nothing is announced yet. Only the later run on the base
             // commit shows whether the finding is new.
-            if context.options.since.is_none()
-                && lock(context.results).announce(&spec.race, occurrence)
-            {
+            if context.options.since.is_none() && lock(context.results).announce(spec, occurrence) {
                 context.observer.found(self.report, occurrence);
             }
         }
@@ -534,15 +532,16 @@ impl RaceAttempt<'_> {
         // in those must be masked too.
         remember_secrets(selected, found);
         for violation in reported(self.spec, found) {
-            let requests = self.spec.requests.iter();
-            let absent_lock = requests
-                .filter_map(|request| {
-                    request
-                        .caller
-                        .absent_lock(&violation.blame, &violation.serial_answers)
-                })
-                .chain(self.spec.redis_lock().map(AbsentLock::InRedis))
-                .max();
+            let assumes_caller = self.spec.requests.iter().any(|request| {
+                request
+                    .caller
+                    .is_assumed_by(&violation.blame, &violation.serial_answers)
+            });
+            let absent_lock = self
+                .spec
+                .redis_lock()
+                .map(AbsentLock::InRedis)
+                .or(assumes_caller.then_some(AbsentLock::OfUnknownCaller));
             let violation = &mut violation.clone();
             if let Some(finding) = &mut violation.finding {
                 finding.kind = kind_without(absent_lock.as_ref(), finding.kind);

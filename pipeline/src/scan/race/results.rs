@@ -9,6 +9,7 @@ use rowlock_reports::scan::{
 };
 
 use crate::scan::plan::queue::{Position, Work};
+use crate::scan::request::caller::{LockedFunctions, Locks};
 use crate::scan::request::capture::NoteId;
 use crate::scan::request::spec::RaceSpec;
 
@@ -65,6 +66,10 @@ type Rank = (FindingKind, bool, bool, Position);
 #[derive(Default)]
 pub(crate) struct Results {
     reports: BTreeMap<Position, RaceReport>,
+    /// The locks of the two requests of each race in `reports` that has a finding.
+    raced_locks: BTreeMap<Position, [Locks; 2]>,
+    /// The locks of all requests that the tests have sent so far.
+    pub(crate) locks: BTreeSet<Locks>,
     /// The races between two different requests that were planned without knowing whether both can
     /// start from the same rows, and then had to be skipped, each with its reason. They appear only
     /// in a remark, and are not counted as skipped.
@@ -95,8 +100,19 @@ impl Results {
     /// Returns whether a violation should be announced to the user while the scan is still running.
     /// That is the case if it is an error that is not accepted, and no other violation of the same
     /// finding has been announced. The finding is then marked as announced.
-    pub(crate) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
-        occurrence.is_new_error() && self.announced.insert(occurrence.key(race))
+    pub(crate) fn announce(&mut self, spec: &RaceSpec, occurrence: &Occurrence) -> bool {
+        occurrence.is_new_error()
+            && !self.have_callers_lock(spec, occurrence)
+            && self.announced.insert(occurrence.key(&spec.race))
+    }
+
+    /// Returns whether, as far as the tests have shown yet, a lock in the callers of a function may
+    /// prevent a violation. A later test can change the answer, so the report gets it only at the end.
+    fn have_callers_lock(&self, spec: &RaceSpec, found: &Occurrence) -> bool {
+        let requests = spec.both_requests().map(|request| &request.locks);
+        LockedFunctions::of(&self.locks)
+            .absent_lock(requests, found.checker)
+            .is_some()
     }
 
     /// Returns whether fixes should be tried for a violation, and records the attempt. Many
@@ -109,6 +125,9 @@ impl Results {
         spec: &RaceSpec,
         found: &Occurrence,
     ) -> bool {
+        if self.have_callers_lock(spec, found) {
+            return false;
+        }
         let basis = &spec.race.basis;
         let rank = (found.finding.kind, !basis.is_plain(), spec.is_pair(), at);
         let key = (found.key(&spec.race), basis.has_rival());
@@ -141,6 +160,12 @@ impl Results {
         *self.runs_by_basis.entry(basis).or_default() += report.cost.all_runs;
         let requests = spec.requests.iter().filter_map(|request| request.role.note);
         self.sources.push((report.race.clone(), requests.collect()));
+        if !report.occurrences.is_empty() {
+            self.raced_locks.insert(
+                at,
+                spec.both_requests().map(|request| request.locks.clone()),
+            );
+        }
         self.store(at, spec, report);
     }
 
@@ -219,7 +244,14 @@ impl Results {
 
     /// Adds the race reports, the notes and the costs to `report`, which comes from
     /// `Planner::report`.
-    pub(crate) fn complete(self, report: &mut ScanReport) {
+    pub(crate) fn complete(mut self, report: &mut ScanReport) {
+        let locked = LockedFunctions::of(&self.locks);
+        for (at, race) in &mut self.reports {
+            for found in &mut race.occurrences {
+                let of_callers = locked.absent_lock(self.raced_locks[at].each_ref(), found.checker);
+                found.absent_lock = of_callers.or(found.absent_lock.take());
+            }
+        }
         report.races.splice(..0, self.reports.into_values());
         for mut probe in self.denied_probes.into_values() {
             // The request's race against its own copy has usually been skipped for the same reason,
@@ -349,7 +381,7 @@ mod tests {
     #[test]
     fn a_finding_is_announced_once_and_only_if_the_report_will_show_it() {
         let mut results = Results::default();
-        let race = spec("a").race;
+        let race = spec("a");
         let [new, mut accepted] = [FindingKind::Lost; 2].map(occurrence);
         accepted.report = None;
         assert!(!results.announce(&race, &accepted));

@@ -8,7 +8,7 @@ use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
 use rowlock_reports::scan::Reason;
 
-use super::caller::Caller;
+use super::caller::{Caller, Locks};
 use crate::scan::rows::shape::{Usage, Vocabulary};
 use crate::scan::rows::state::State;
 
@@ -98,6 +98,7 @@ pub(crate) struct Captured {
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
     pub(crate) caller: Caller,
+    pub(crate) locks: Locks,
     /// The key of Redis that the request seems to use as a lock.
     pub(crate) redis_lock: Option<String>,
     pub(crate) role: Role,

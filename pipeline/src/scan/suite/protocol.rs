@@ -24,7 +24,7 @@ pub(crate) use self::runner::with_suite;
 use super::diff::{Change, FileKind};
 use super::{Edits, Pass, Receiver};
 use crate::scan::options::{Protection, hash, lock};
-use crate::scan::request::caller::Caller;
+use crate::scan::request::caller::{Caller, Locks};
 use crate::scan::request::capture::{
     Captured, Handler, Origin, PausedFork, Replay, Role, Test, Wait,
 };
@@ -177,6 +177,8 @@ struct Request {
     functions: BTreeSet<String>,
     #[serde(default)]
     caller: Caller,
+    #[serde(default)]
+    locks: Locks,
     redis_lock: Option<RedisLock>,
 }
 
@@ -404,6 +406,7 @@ impl Request {
             outside_transaction: Vec::new(),
             was_denied: false,
             caller: self.caller,
+            locks: self.locks,
             redis_lock: self.redis_lock.map(|lock| lock.key),
             choices: self.contents.choices,
             environment: self.environment,

@@ -165,7 +165,6 @@ class Call(Request):
             "is_internal": self.is_internal and not self.is_job,
             "loads_at": loads_at,
             "supplies_transaction": self.lacks_transaction,
-            "lock": session.locked_functions.get(self.locks.outer),
         }
         return {**super().message(), "caller": caller}
 

@@ -1,10 +1,10 @@
-"""Finds the functions that the application only calls while it holds a lock.
+"""Notes the locks of a request, and the functions that it calls while it holds them.
 
 For example, a view locks an order with ``FOR UPDATE`` and then calls ``apply_discount``. A test may
 call ``apply_discount`` directly, without the lock, and production may not have that race.
-So for each write in the first run of the tests, the scan notes which functions on the call stack
-were entered while a lock was already held. A race in such a function is reported as a note that
-names the lock, because the scan cannot tell whether the lock protects the right rows.
+So for each write, the scan notes which functions on the call stack were entered while a lock was
+already held. ``LockedFunctions`` in ``pipeline/src/scan/request/caller.rs`` combines these notes
+from all tests.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import enum
 import functools
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import NamedTuple
 
@@ -25,7 +25,8 @@ from rowlock._scan import sources
 _TOKENS = re.compile(
     r"""
     '[^']*' | "[^"]*" | `[^`]*` | --.* | /\*(?s:.*?)\*/
-    | \b(?P<of_transaction>for\s+(no\s+key\s+)?update\b | pg_(try_)?advisory_xact_lock\s*\()
+    | \b(?P<of_transaction>(?P<on_rows>for\s+(no\s+key\s+)?update\b)
+        | pg_(try_)?advisory_xact_lock\s*\()
     | \b(?P<of_session>(pg_(try_)?advisory_|get_)lock\s*\()
     """,
     re.VERBOSE,
@@ -34,11 +35,11 @@ _TOKENS = re.compile(
 # A function that returns whether a particular lock is still held.
 IsHeld = Callable[[], bool]
 
-# Describes a function that was on the call stack during a write. The items are its `sources.place`;
-# the place of the function that the test called directly to get there, or "" in an HTTP request, a
-# task or a command; and the description of a lock that was already held when the function was
-# entered, or "" if there was none.
-Visit = tuple[str, str, str]
+
+class Lock(NamedTuple):
+    # Words such as "the lock that `pay` takes at shop.py:12".
+    name: str
+    is_on_rows: bool
 
 
 def until_the_end() -> bool:
@@ -82,30 +83,37 @@ class Locks:
         outer: If the request is a test's direct call of a function, the `sources.place` of that
             function. It is empty for an HTTP request, a task or a command, which have no caller
             that could hold a lock.
-        visits: The functions that were on the call stack during the request's writes, each with
-            the lock under which it was entered.
+        visits: The `sources.place` of each function that was on the call stack during a write,
+            with a lock that was already held when the function was entered.
     """
 
     def __init__(self) -> None:
         self.outer = ""
-        self.visits: set[Visit] = set()
+        self.visits: set[tuple[str, Lock | None]] = set()
         # The locks, by their SQL statement or their cache key. Each has a function that reports
         # whether it is still held, the functions that were on the stack when it was taken, and its
         # description.
-        self._taken: dict[str, tuple[IsHeld, set[str], str]] = {}
+        self._taken: dict[str, tuple[IsHeld, set[str], Lock]] = {}
+        self._has_written_under_lock = False
 
     def take(self, name: str, is_held: IsHeld, stack: Iterable[str]) -> None:
         if name not in self._taken or not self._taken[name][0]():
-            self._taken[name] = is_held, set(stack), _describe()
+            is_on_rows = bool((found := _search(name)) and found["on_rows"])
+            self._taken[name] = is_held, set(stack), Lock(_describe(), is_on_rows)
 
     def release(self, name: str) -> None:
         self._taken.pop(name, None)
 
     def note_write(self, stack: Iterable[str]) -> None:
         held = [(places, lock) for is_held, places, lock in list(self._taken.values()) if is_held()]
+        self._has_written_under_lock |= bool(held)
         for place in set(stack) - {self.outer}:
-            outer_lock = next((lock for places, lock in held if place not in places), "")
-            self.visits.add((place, self.outer, outer_lock))
+            outer_lock = next((lock for places, lock in held if place not in places), None)
+            self.visits.add((place, outer_lock))
+
+    def message(self) -> dict[str, object]:
+        visits = [{"function": at, "lock": lock and lock._asdict()} for at, lock in self.visits]
+        return {"outer": self.outer, "has_own": self._has_written_under_lock, "visits": visits}
 
 
 class RedisKey(NamedTuple):
@@ -172,21 +180,6 @@ def _describe() -> str:
     # The text is sent to `rowlock` as JSON, which has to be valid Unicode.
     file = code.co_filename.rpartition("/")[2].encode(errors="replace").decode()
     return f"the lock that `{code.co_name}` takes at {file}:{frame.f_lineno}"
-
-
-def always_locked(visits: Collection[Visit]) -> dict[str, str]:
-    """Maps each function that is entered under a lock in every recorded call path to such a lock.
-
-    A test may also call such a function directly, without the lock. The functions that it calls in
-    that case still count as locked, since production would hold the lock there too.
-    """
-    found: set[str] = set()
-    while True:
-        free = {place for place, outer, lock in visits if not lock and outer not in found}
-        if (locked := {place for place, *_ in visits} - free) == found:
-            described = {place: lock for place, _, lock in sorted(visits) if lock}
-            return {place: described.get(place, "the lock of its callers") for place in found}
-        found = locked
 
 
 def running_functions(frame: FrameType | None, outer: FrameType | None) -> Iterator[FrameType]:

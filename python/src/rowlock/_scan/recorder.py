@@ -252,9 +252,6 @@ class Session:
         # as "INSERT INTO account"; see `Request.needs_state`.
         self.known_writes: set[str] = set()
         self.edits = Edits()
-        # The functions that the application only calls while it holds a lock, as found in the first
-        # run of the tests; see `locks.always_locked`. It is empty during that run.
-        self.locked_functions: dict[str, str] = {}
         # The names of the functions that wrote when a test called them directly, in the first run
         # of the tests. It is None during that run.
         self.writing_calls: set[str] | None = None
@@ -606,6 +603,7 @@ class Request:
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
             "functions": sorted(self.functions),
+            "locks": self.locks.message(),
             "redis_lock": self.redis_keys.lock and self.redis_keys.lock._asdict(),
             "skip": self.reason,
             "advice": self.advice,
@@ -647,8 +645,6 @@ def observe_locks(backend: Any) -> None:
     request increments stops counting as a lock, since it is a counter, such as that of a rate
     limit.
     """
-    if not session.is_noting:
-        return
     add = backend.add
 
     @functools.wraps(add)

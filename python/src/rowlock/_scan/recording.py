@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rowlock._scan import calls, locks, mocks, paused, support, tracing
+from rowlock._scan import calls, mocks, paused, support, tracing
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.edits import Edits
 from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
@@ -51,8 +51,6 @@ class Remarks(NamedTuple):
         blind_spot: The message to print if no process has recorded an HTTP request. It is empty
             unless the tests seem to use a web framework that a scan cannot record.
         writing_calls: The names of the functions that wrote when a test called them directly.
-        visits: The functions that were on the call stack during writes, each with the lock under
-            which it was entered; see `locks.Visit`.
     """
 
     problems: list[str]
@@ -63,18 +61,16 @@ class Remarks(NamedTuple):
     has_used_client: bool
     blind_spot: str
     writing_calls: Sequence[str] = ()
-    visits: Sequence[locks.Visit] = ()
 
 
 def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
-    """Saves which directly called functions write, and which functions only run under a lock.
+    """Saves which directly called functions write.
 
     It combines the results of all processes of the first run of the tests. The processes that run
     tests again read the file in `Recording.join`.
     """
     writing = [route for each in remarks for route in each.writing_calls]
-    locked = locks.always_locked([visit for each in remarks for visit in each.visits])
-    (directory / _CALLS).write_text(json.dumps([writing, locked]), encoding="utf-8")
+    (directory / _CALLS).write_text(json.dumps(writing), encoding="utf-8")
 
 
 class Recording:
@@ -107,7 +103,6 @@ class Recording:
         self._wanted: set[str] | None = None
         self._is_base = False
         self._writing_calls: set[str] = set()
-        self._visits: set[locks.Visit] = set()
         session.has_atomic_requests = has_atomic_requests
         paused.remember_originals()
         paused.track_generators()
@@ -125,7 +120,7 @@ class Recording:
             if not session.is_noting:
                 self._wanted = set(greeting["recorded"])
                 saved = json.loads((client.directory / _CALLS).read_bytes())
-                session.writing_calls, session.locked_functions = set(saved[0]), saved[1]
+                session.writing_calls = set(saved)
             elif greeting["changed"] is None or session.edits:
                 self._wanted = None
 
@@ -198,7 +193,6 @@ class Recording:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
             if session.is_noting:
-                self._visits |= request.locks.visits
                 if isinstance(request, calls.Call):
                     self._writing_calls.add(request.route)
         message = {
@@ -250,8 +244,8 @@ class Recording:
             )
         seen = self._has_tests, self._has_requests, self._has_statements
         blind_spot = support.unrecorded_framework() if self._wanted is None else ""
-        known_calls = sorted(self._writing_calls), sorted(self._visits)
-        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, *known_calls)
+        known_calls = sorted(self._writing_calls)
+        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, known_calls)
 
 
 def _problem(failure: Failure, message: str, tests: list[str]) -> str:

@@ -88,10 +88,9 @@ def install() -> None:
     sqlalchemy.event.listen(engine, "release_savepoint", _adapter.before_commit)
     sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
     sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
-    if recorder.session.is_noting:
-        state = import_module("sqlalchemy.orm.state").InstanceState
-        for owner, name in [(state, "_modified_event"), (session, "add"), (session, "delete")]:
-            setattr(owner, name, _noting_write(getattr(owner, name)))
+    state = import_module("sqlalchemy.orm.state").InstanceState
+    for owner, name in [(state, "_modified_event"), (session, "add"), (session, "delete")]:
+        setattr(owner, name, _noting_write(getattr(owner, name)))
     databases.append(_adapter)
 
 

@@ -501,6 +501,7 @@ impl<'a> Tracker<'a> {
             outside_transaction: watch.outside_transaction.clone(),
             was_denied,
             caller: Default::default(),
+            locks: Default::default(),
             choices: Default::default(),
             environment: String::new(),
             clock_and_caches: String::new(),
