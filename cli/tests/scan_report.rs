@@ -879,7 +879,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
 
 #[test]
 fn a_pull_request_passes_only_with_its_changed_routes_finished_and_time_to_spare() {
-    let status = |route, coverage, has_late_probes| {
+    let status = |route, coverage, has_timed_out_probes| {
         let mut races = ["POST /a", "POST /b", route].map(|route| race(&[route], Vec::new()));
         races[2].coverage = coverage;
         let scan = ScanReport {
@@ -887,7 +887,7 @@ fn a_pull_request_passes_only_with_its_changed_routes_finished_and_time_to_spare
                 changed_routes: ["POST /changed".to_owned()].into(),
                 ..ChangeReport::default()
             }),
-            has_late_probes,
+            has_timed_out_probes,
             ..scan_of(races.into())
         };
         Findings::new(&scan, &Policy::default()).status()
@@ -901,14 +901,14 @@ fn a_pull_request_passes_only_with_its_changed_routes_finished_and_time_to_spare
         status("POST /other", Coverage::Skipped(hangs()), false),
         Status::Pass
     );
-    for (route, coverage, has_late_probes) in [
+    for (route, coverage, has_timed_out_probes) in [
         ("POST /changed", Coverage::Skipped(hangs()), false),
         ("POST /changed", Coverage::CutShort(hangs()), false),
         ("POST /changed", Coverage::Complete, true),
         ("POST /other", Coverage::CutShort(Reason::OutOfTime), false),
     ] {
         assert_eq!(
-            status(route, coverage, has_late_probes),
+            status(route, coverage, has_timed_out_probes),
             Status::Inconclusive
         );
     }

@@ -1,5 +1,5 @@
-//! What every layer of a scan needs: its options, its observer, and the protection of the user's
-//! databases.
+//! The options of a scan, the observer of its progress, and the protection of the user's databases.
+//! Every other layer of the scan uses these.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -89,7 +89,7 @@ pub struct ScanProgress {
     pub budget_left: Option<Duration>,
 }
 
-/// What `rowlock scan --server` is doing before its races begin.
+/// The stages through which `rowlock scan --server` goes before its races begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordingStage {
     /// The scan starts the database server and runs the setup.
@@ -105,8 +105,8 @@ pub enum RecordingStage {
 
 /// Receives the progress of a scan, from any of its threads. `()` ignores it.
 pub trait ScanObserver: Sync {
-    /// Is called when the setup of [`record`](crate::scan::record) begins, and many times a second during the later
-    /// stages.
+    /// Is called when the setup of [`record`](crate::scan::record) begins, and many times a second
+    /// during the later stages.
     fn recording(&self, _stage: RecordingStage) {}
 
     /// Is called when the progress changes, and about once a second after the tests have ended.

@@ -1,4 +1,5 @@
-//! Counts what a scan has raced and what it has left out. Every format takes its counts from here.
+//! Counts the requests and calls that a scan has raced, skipped or cut short. Every format takes its
+//! counts from here.
 //!
 //! A user thinks in requests and direct calls, and not in races. So each distinct request or call is
 //! represented by one race against a copy of itself, and all other races count as *additional*.
@@ -9,7 +10,7 @@ use super::findings::{cut, skip};
 use super::{RaceReport, Reason, ScanReport};
 use crate::layout::pluralize;
 
-/// What a race counts as.
+/// The unit in which the summary counts a race: as a request, a direct call or an additional race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Request,
@@ -17,7 +18,7 @@ pub(super) enum Unit {
     Additional,
 }
 
-/// Some races of a scan, each with what it counts as.
+/// Some races of a scan, each with the unit in which it is counted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Account<'a>(Vec<(&'a RaceReport, Unit)>);
 

@@ -526,7 +526,7 @@ impl<'a> Findings<'a> {
             .iter()
             .filter_map(|race| skip(race).or(cut(race)));
         let tests = self.scan.unreached_tests.iter().map(|(_, reason)| reason);
-        self.scan.has_late_probes
+        self.scan.has_timed_out_probes
             || races
                 .chain(tests)
                 .any(|reason| *reason == Reason::OutOfTime)

@@ -58,7 +58,7 @@ pub struct ScanReport {
     pub unreached_tests: Option<(usize, Reason)>,
     /// Whether the time limit has stopped a search for further races, such as those at a quota.
     /// The races that it might have found have no entry in `races`.
-    pub has_late_probes: bool,
+    pub has_timed_out_probes: bool,
     /// In a scan of a pull request (`--since`), the comparison with the commit on which the pull
     /// request is based.
     pub change: Option<ChangeReport>,

@@ -6,8 +6,8 @@
 pub enum Reason {
     /// The time budget of the scan was used up.
     OutOfTime,
-    /// The request was seen in the first run of the tests. But when its test ran again so that the
-    /// request could be recorded for a race, the test failed or did not send it.
+    /// The request could not be raced from the first run of the tests. When its test ran again for
+    /// that purpose, the test failed or did not send the request.
     NotSentAgain,
     /// The user stopped the scan.
     Interrupted,

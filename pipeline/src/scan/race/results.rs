@@ -271,7 +271,7 @@ impl Results {
         }
         let gaps = self.gaps.iter().map(|(gap, routes)| gap.note(routes));
         report.notes.extend(gaps.chain(self.notes));
-        report.has_late_probes = self.gaps.contains_key(&Gap::OutOfTime);
+        report.has_timed_out_probes = self.gaps.contains_key(&Gap::OutOfTime);
         report.cost = self.cost;
         report.runs_by_basis = self.runs_by_basis;
     }

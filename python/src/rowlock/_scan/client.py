@@ -1,8 +1,7 @@
 """The connection from a test process to the ``rowlock scan --capture`` process.
 
 Both sides send one JSON object per line over a Unix socket.
-``pipeline/src/scan/suite/protocol.rs``
-describes the messages.
+``pipeline/src/scan/suite/protocol.rs`` describes the messages.
 """
 
 from __future__ import annotations
