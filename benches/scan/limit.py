@@ -27,9 +27,14 @@ def limit_seconds(
         ]
         if None in times:
             return None
-        # The two serial orders of a request and its copy are the same.
-        total += (len(routes) + race["runs"]) * sum(times)
+        total += count_orders(race) * sum(times)
     return total
+
+
+def count_orders(race: Object) -> int:
+    """Returns the number of serial and concurrent orders that a race has tried."""
+    # The two serial orders of a request and its copy are the same.
+    return len(race["routes"]) + race["runs"]
 
 
 def warm_seconds(

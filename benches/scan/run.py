@@ -18,7 +18,7 @@ from xml.etree import ElementTree
 import additions
 import postgres
 from installation import install
-from limit import limit_seconds
+from limit import count_orders, limit_seconds
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -42,7 +42,9 @@ COLUMNS = {
     "review": "review",
     "in_libraries": "in libraries",
     "runs": "runs",
-    "server_starts": "starts",
+    "runs_per_order": "runs/order",
+    "runner_starts": "runner starts",
+    "server_starts": "server starts",
     "changed_tests": "changed tests",
     "cpu": "CPU s added",
     "cpu_per_request": "CPU s/request",
@@ -147,7 +149,9 @@ class Project:
         scan = ["-p", "rowlock.pytest_plugin", "--rowlock-scan", "--rowlock-jobs=1"]
         recording = self.run("record", *pytest, *scan, "--rowlock-only=/nothing") - plain_seconds
         scan += ["--rowlock-format=json", f"--rowlock-output={self.results / 'scan.json'}"]
-        seconds = self.run("scan", *pytest, f"--junitxml={junit}", *scan) - plain_seconds
+        starts = self.results / "starts"
+        scan += ["-p", "runner_starts", f"--junitxml={junit}"]
+        seconds = self.run("scan", *pytest, *scan, RUNNER_STARTS=str(starts)) - plain_seconds
 
         report = self.report("scan")
         before = test_results(plain_junit)
@@ -161,6 +165,7 @@ class Project:
         request_seconds = seconds - counts["shares"]["call"]["cpu_share"]
         return {
             **counts,
+            "runner_starts": len(starts.read_text().splitlines()),
             "changed_tests": len(changed),
             "ratio_to_limit": round(request_seconds / limit, 1) if limit else None,
         }
@@ -191,6 +196,7 @@ def count(report: list[Counts], seconds: float, recording_seconds: float = 0) ->
     raced = summary["distinct_raced"]
     findings = [each for each in report if each["type"] == "finding"]
     races = [each for each in report if each["type"] in ("raced", "cut-short")]
+    orders = sum(map(count_orders, races))
     errors = [each["verdict"] for each in findings if each["level"] == "error"]
     return {
         "requests": summary["requests"],
@@ -203,6 +209,7 @@ def count(report: list[Counts], seconds: float, recording_seconds: float = 0) ->
         "review": errors.count("review"),
         "in_libraries": sum(each["races"] for each in findings if each["rule"] == "library"),
         "runs": summary["all_runs"],
+        "runs_per_order": round(summary["all_runs"] / orders, 1) if orders else None,
         "server_starts": summary["server_starts"],
         "cpu": round(seconds, 1),
         "cpu_per_request": round(seconds / raced, 2) if raced else None,

@@ -240,7 +240,7 @@ pub(crate) struct ScanDisplay {
     last_line: Mutex<Instant>,
     /// The stage of the recording that the spinner shows.
     stage: Mutex<Option<RecordingStage>>,
-    have_tests_ended: AtomicBool,
+    owns_terminal: AtomicBool,
     /// Whether a test runner may have printed a partial line, such as pytest's row of dots. The
     /// next message then starts with a newline.
     is_line_open: AtomicBool,
@@ -255,7 +255,7 @@ impl ScanDisplay {
             output: *output,
             last_line: Mutex::new(Instant::now()),
             stage: Mutex::default(),
-            have_tests_ended: AtomicBool::new(false),
+            owns_terminal: AtomicBool::new(false),
             is_line_open: AtomicBool::new(shares_terminal),
         }
     }
@@ -277,7 +277,7 @@ impl ScanDisplay {
         if !self.output.show_progress && !self.output.log_progress {
             return;
         }
-        let are_tests_running = !self.have_tests_ended.load(Relaxed);
+        let are_tests_running = !self.owns_terminal.load(Relaxed);
         let is_line_open = self.is_line_open.fetch_and(are_tests_running, Relaxed);
         let text = format!("{}{text}", if is_line_open { "\n" } else { "" });
         self.progress.suspend(|| self.output.error_line(&text));
@@ -335,7 +335,7 @@ impl ScanObserver for ScanDisplay {
         self.progress.bar.set_position(done as u64);
         // The counts include the searches for further races, and the speculative pairs that are
         // then dropped. They are not called races, because the summary counts fewer of those.
-        if self.output.show_progress && self.have_tests_ended.load(Relaxed) {
+        if self.output.show_progress && self.owns_terminal.load(Relaxed) {
             self.progress.announce(&format!("experiments{left}"));
         } else if done < planned && self.take_turn_to_print() {
             let begun = match progress.begun {
@@ -356,9 +356,19 @@ impl ScanObserver for ScanDisplay {
         self.print(purpose);
     }
 
-    fn recorded(&self) {
-        self.progress.bar.set_style(style(true));
-        self.have_tests_ended.store(true, Relaxed);
+    fn own_terminal(&self, is_owned: bool) {
+        let bar = &self.progress.bar;
+        self.owns_terminal.store(is_owned, Relaxed);
+        if !is_owned {
+            return self.progress.clear();
+        }
+        bar.set_style(style(true));
+        if self.output.show_progress && self.is_line_open.swap(false, Relaxed) {
+            self.output.error_line("");
+        }
+        if bar.is_finished() {
+            bar.reset();
+        }
     }
 }
 

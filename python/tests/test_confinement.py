@@ -180,7 +180,7 @@ def world(has_overlay, real_server):
 
 @functools.cache
 def without_scan(scanned):
-    """Returns the files and the calls after the tests of each pass of a scan have run alone."""
+    """Returns the files and the calls after the tests of each run of a scan have run alone."""
     with contextlib.ExitStack() as stack:
         world = World(stack)
         for line in (scanned.project / "passes").read_text().splitlines():
@@ -206,9 +206,7 @@ def assert_skips_name_their_causes(world):
 def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world):
     world.start(world.pytest_scan()).wait()
     assert (world.files(), world.calls()) == without_scan(world)
-    # Only the tests that change files run a third time, for their pairs.
-    noted, copied, paired = map(str.split, (world.project / "passes").read_text().splitlines())
-    assert sorted(noted) == sorted(copied) == sorted(ROUTES) and set(paired) < set(ROUTES)
+    assert (world.project / "passes").read_text().split() == list(ROUTES)
     assert_skips_name_their_causes(world)
     world.wait_until_clean()
 
@@ -231,7 +229,7 @@ def test_a_killed_scan_leaves_nothing(world, kind):
     routes = ["/files", "/harmless", "/stall"]
     scan = world.start(world.pytest_scan() if kind == "pytest" else world.server_scan(), routes)
     # An ordinary run of a race can begin and end between two looks, so one of them stalls.
-    while not (have_tests_ended(world) and has_stalled_run(world)):
+    while not has_stalled_run(world):
         assert scan.poll() is None
         time.sleep(0.05)
     for process in world.processes():
@@ -289,12 +287,6 @@ def test_a_reused_server_finds_no_temporary_file_of_an_earlier_run(world):
     summary = json.loads(world.report.read_text().splitlines()[-1])
     # A note would say that the servers remember earlier runs and had to be restarted.
     assert summary["notes"] == []
-
-
-def have_tests_ended(world):
-    """Returns whether the tests have written their last file, and not merely created it."""
-    results = world.project / "results"
-    return results.exists() and results.stat().st_size > 0
 
 
 def has_stalled_run(world):

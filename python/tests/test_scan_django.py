@@ -154,8 +154,8 @@ def test_a_race_does_not_replace_a_file_that_the_tests_need(scan):
     result, objects = scan("test_index")
     assert "2 passed" in result.stdout
     assert objects[-1]["raced"] == 1
-    # The test itself has run twice: to be noted, and to be recorded.
-    assert [file.name for file in scan.project.glob("index-*")] == ["index-2"]
+    # Only the test itself has renamed the file, and it has run once.
+    assert [file.name for file in scan.project.glob("index-*")] == ["index-1"]
 
 
 def test_a_failing_test_is_not_scanned(scan):

@@ -157,7 +157,7 @@ def test_the_hooks_of_direct_calls(monkeypatch, function, module, raises):
             return raised
 
     session.test.function = test.__code__
-    monkeypatch.setattr(Request, "_pause", lambda call, _: call.skip("there is no command"))
+    monkeypatch.setattr(Request, "_pause", lambda call, *_: call.skip("there is no command"))
     database = types.SimpleNamespace(watch=lambda _: None, record_deferred_writes=lambda _: None)
     monkeypatch.setattr(calls, "databases", [database])
     with monkeypatch.context() as patch:
@@ -334,7 +334,7 @@ def test_the_hooks_of_pytest():
     for wrapper in (
         hooks.pytest_runtest_setup(item),
         hooks.pytest_fixture_setup(),
-        hooks.pytest_runtest_teardown(item),
+        hooks.pytest_runtest_teardown(item, None),
     ):
         assert list(wrapper) == [None]
         assert_reported("plugin")

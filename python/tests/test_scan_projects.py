@@ -92,9 +92,9 @@ def test_rows_do_not_age(manage, real_server, on):
 
 
 @pytest.mark.long
-def test_nothing_is_recorded_once_the_budget_is_spent(manage, real_server):
+def test_nothing_is_raced_once_the_budget_is_spent(manage, real_server):
     _, _, summary = manage("club.tests.Budget", "--rowlock-max-time=1ms")
-    assert (summary["requests"], summary["unreached_tests"]) == (20, 19)
+    assert (summary["requests"], summary["distinct_raced"], summary["exit_code"]) == (20, 0, 3)
 
 
 @pytest.mark.long
@@ -189,13 +189,13 @@ class Tests(unittest.TestCase):
         print("other")
 
 recording = scan.Recording(False, print)
-recording.tests, recording._wanted = ["__main__.Tests.outer"], set()
+recording.tests, recording._is_enabled = ["__main__.Tests.outer"], False
 scan._record_tests(recording, [])
 run(Tests("other"), Tests("outer"))
 """
 
 
-def test_a_later_pass_does_not_filter_the_suite_of_an_unrecorded_test():
+def test_a_rerun_does_not_filter_the_suite_of_an_unrecorded_test():
     assert subprocess.check_output([sys.executable, "-c", NESTED_SUITES], text=True) == "inner\n"
 
 
@@ -230,11 +230,14 @@ with open("opened-before", "w") as before, open("log", "a") as log:
 
 
 @pytest.mark.long
-def test_the_reports_of_a_unittest_runner_are_those_of_the_first_pass(scan, tmp_path):
+def test_the_reports_of_a_unittest_runner_are_those_of_the_first_run(scan, tmp_path):
     project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
     (project / "runner.py").write_text(REPORTING_RUNNER)
-    scan(
-        project, "-m", "rowlock.scan", "runner.py", "--rowlock-only=POST /visit", on="sim:postgres"
-    )
+    for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qm base"):
+        subprocess.run(["git", *words.split()], cwd=project, check=True)
+    # Only the base shows that this affects a request, so the test of that request runs again.
+    models = project / "src/bank/models.py"
+    models.write_text(models.read_text().replace("unique=True", ""))
+    scan(project, "-m", "rowlock.scan", "runner.py", "--rowlock-since=main", on="sim:postgres")
     assert [file.read_text() for file in project.glob("opened-*")] == ["6\n", "6\n"]
     assert (project / "log").read_text().split()[:2] == ["6", "1"]

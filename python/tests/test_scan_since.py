@@ -3,6 +3,7 @@
 import importlib.util
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -149,9 +150,27 @@ def scan(tmp_path, real_server):
 
 
 @pytest.mark.parametrize("runner", [PYTEST, pytest.param(UNITTEST, marks=pytest.mark.long)])
-def test_a_removed_lock_is_new_in_an_editable_installation(scan, runner):
+def test_a_removed_lock_is_new_in_an_editable_installation(scan, runner, capfd):
     status, routes, summary = scan(NO_LOCK, runner=runner)
     assert (status, routes, summary["distinct"]) == (1, ["POST /withdraw"], 1)
+    assert reruns(capfd) == ["1 test on the base commit"]
+
+
+def reruns(capfd):
+    return re.findall("^Running (.*?), in order to", capfd.readouterr().err, re.MULTILINE)
+
+
+def test_a_request_that_remembers_its_read_is_raced_from_a_second_run(scan, capfd):
+    status, routes, _ = scan(
+        (VIEWS, "withdraw(request)", "withdraw(request, known=[])"),
+        (
+            VIEWS,
+            "account = Account.objects.select_for_update().get()",
+            "[account] = known[:] = known or [Account.objects.get()]",
+        ),
+    )
+    assert (status, routes) == (1, ["POST /withdraw"])
+    assert reruns(capfd) == ["1 test again", "1 test on the base commit"]
 
 
 def test_a_change_of_tests_and_comments_is_not_even_noted(scan):
@@ -215,7 +234,7 @@ def test_requests_that_do_not_fit_the_budget_make_the_scan_inconclusive(scan):
     change = VIEWS, "get_response(request)", "get_response(request) or None"
     status, _, summary = scan(change, options=["--rowlock-max-time=1ms", "--rowlock-jobs=1"])
     assert (status, summary["distinct"], summary["distinct_raced"]) == (3, 5, 0)
-    assert summary["unreached_tests"] > 0
+    assert summary["skipped"] > 0
 
 
 # It makes the tests fail in the working directory once they have run on the base.
@@ -228,11 +247,11 @@ django.setup()"""
 
 
 @pytest.mark.long
-def test_a_new_finding_has_advice_if_its_race_cannot_be_repeated_for_a_fix(scan, tmp_path):
+def test_a_fix_needs_no_further_run_of_the_tests(scan, tmp_path):
     spoiler = SUITE, "django.setup()", SPOILER.format(tmp_path)
     scan(NO_LOCK, spoiler, options=["--rowlock-fixes=auto"])
     fixes = json.loads((tmp_path / "report.json").read_text().splitlines()[0])["fixes"]
-    assert fixes["unchecked"] and not fixes["found"]
+    assert fixes["found"]
 
 
 @pytest.mark.long

@@ -5,7 +5,6 @@ from unittest import mock
 import pytest
 from sqlalchemy import Column, ForeignKey, Integer, Table, create_engine, event, inspect, orm
 
-from rowlock._scan import recorder
 from rowlock._scan import sqlalchemy as adapter
 from rowlock._scan.sqlalchemy import _outline
 
@@ -44,8 +43,8 @@ def test_the_verbs_for_a_changed_relationship_are_those_of_its_flush():
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("is_noting", [False, True])
-def test_only_the_changes_of_a_call_are_left_to_its_caller(monkeypatch, is_async, is_noting):
+@pytest.mark.parametrize("has_fork", [False, True])
+def test_only_the_changes_of_a_call_are_left_to_its_caller(monkeypatch, is_async, has_fork):
     base = orm.declarative_base()
 
     class Member(base):
@@ -56,8 +55,8 @@ def test_only_the_changes_of_a_call_are_left_to_its_caller(monkeypatch, is_async
     of_test, of_call = orm.Session(engine), orm.Session(engine)
     monkeypatch.setattr(adapter, "_sessions", lambda: [of_test, of_call])
     monkeypatch.setattr(adapter, "_async_proxy", lambda _: is_async)
-    monkeypatch.setattr(recorder.session, "is_noting", is_noting)
     call = mock.Mock(is_job=False, statements=[], hints={}, needs_state=lambda _: False)
+    call.fork = has_fork
     database = adapter._Adapter()
 
     of_test.add(Member())
@@ -68,5 +67,5 @@ def test_only_the_changes_of_a_call_are_left_to_its_caller(monkeypatch, is_async
     of_call.add(Member())
     database.record_deferred_writes(call)
     assert (call.statements, call.skip.called) == (["INSERT INTO member"], is_async)
-    assert ("leaves_commit" in call.hints) == (not is_noting)
+    assert ("leaves_commit" in call.hints) == has_fork
     base.registry.dispose()

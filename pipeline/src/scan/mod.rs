@@ -10,23 +10,23 @@
 //! - A *race* runs two requests concurrently in different orders of their statements, whether or
 //!   not it finds a bug. A *pair* is a race of two different requests.
 //! - A *direct call* is a function that a test calls without HTTP. It is treated as a request.
-//! - A *pass* is one run of the tests. The first pass only *notes* the statements of each request.
-//!   Later passes *record* requests together with their rows, so that they can be sent again.
+//! - A *fork* is a paused copy of the test process, from which a request can be sent again. A *late*
+//!   fork is made after its request, once it is known that a pull request affects that request.
 //! - A *probe* sends requests one after another in order to discover further races: one just before
 //!   a *limit* of the application, such as a quota, or one against a *rival*, which is a copy of
 //!   the request with other values, as from a second user.
 //! - The *base* of a pull request is the commit at which it has branched off.
 //!
 //! The submodules form layers, each of which imports only earlier ones: `options`, `rows`,
-//! `request`, `plan`, `race`, `suite`, `workers`, `passes` and `pull_request`.
+//! `request`, `plan`, `race`, `suite`, `workers`, `runs` and `pull_request`.
 
 mod options;
-mod passes;
 mod plan;
 mod pull_request;
 mod race;
 mod request;
 mod rows;
+mod runs;
 mod suite;
 mod workers;
 
@@ -37,13 +37,13 @@ use rowlock_reports::scan::ScanReport;
 
 use self::options::Protection;
 pub use self::options::{RecordingStage, ScanObserver, ScanOptions, ScanProgress, program};
-use self::passes::{Agenda, Raced, Scanner};
-use self::plan::selection::Selection;
 use self::rows::state::States;
+use self::runs::Scanner;
 use self::suite::diff::Change;
 pub use self::suite::record::Traffic;
 use self::suite::{Suite, Version};
 use crate::run::Failure;
+use crate::supervise;
 
 /// Races the requests that the plugin of a test runner reports on a Unix socket, which this
 /// creates. The test runner must be the parent of this process. Its death interrupts the scan.
@@ -114,31 +114,18 @@ fn scan(
     };
     let states = &States::new(options);
     let head = Version { base: None, states };
-    let noted = scanner.note(head, None);
-    observer.recorded();
-    let (notes, mut remarks) = noted?;
-    let Raced {
-        mut report,
-        progress,
-        ..
-    } = match change {
-        Some(change) => pull_request::scan(scanner, change, head, &notes)?,
-        None => {
-            let selection = &Selection::all(&notes);
-            let agenda = Agenda {
-                selection,
-                tests: selection.all_tests(),
-                options,
-                only: None,
-                is_same_code: true,
-            };
-            scanner.race(head, &agenda)?
-        }
-    };
-    notes.count(&mut report);
-    report.problem = remarks.problem.take().or(report.problem);
-    remarks.add_to(&mut report);
-    let has_all_rows = scanner.read_indexed_tables(head, &notes, &report, progress)?;
+    let mut report = workers::run(options, None, observer, protection, |scan| {
+        let mut recording = scanner.run_first(head, scan);
+        let mut report = match change {
+            Some(change) => pull_request::scan(scanner, scan, change, head, &mut recording)?,
+            None => scan.results(&recording.notes, &recording.selection)?.report,
+        };
+        recording.notes.count(&mut report);
+        report.problem = recording.remarks.problem;
+        report.notes.extend(recording.remarks.notes);
+        Ok(report)
+    })?;
+    let has_all_rows = report.problem.is_none() && !supervise::is_interrupted();
     states.log().withdraw_indexes(&mut report, has_all_rows);
     let unknown = states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| {

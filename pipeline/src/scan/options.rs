@@ -109,20 +109,21 @@ pub trait ScanObserver: Sync {
     /// during the later stages.
     fn recording(&self, _stage: RecordingStage) {}
 
-    /// Is called when the progress changes, and about once a second after the tests have ended.
+    /// Is called while the tests wait for races: when the progress changes, and about once a second.
     fn update(&self, _progress: ScanProgress) {}
 
     /// Is called once for each new error, after the search of the race that has found it and before
-    /// fixes are tried. The final report will contain the error too. It is not called in a scan of
-    /// a pull request, where it is not yet known whether the error is new.
+    /// fixes are tried. The final report will contain it too, although as a note if a later test shows
+    /// that the callers of a function hold a lock. It is not called in a scan of a pull request,
+    /// where it is not yet known whether the error is new.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
     /// Is called when the tests are about to run again, with a sentence that says which and why.
     fn repeating(&self, _purpose: &str) {}
 
-    /// Is called when the tests have ended for the first time, after which nothing else writes to
-    /// the terminal.
-    fn recorded(&self) {}
+    /// Is called with true when the user's run of the tests waits for the last races or has ended,
+    /// so that nothing else writes to the terminal. It is called with false before that run continues.
+    fn own_terminal(&self, _is_owned: bool) {}
 }
 
 impl ScanObserver for () {}

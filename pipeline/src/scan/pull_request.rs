@@ -11,22 +11,25 @@
 mod compare;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use rowlock_reports::scan::{ChangeReport, Coverage, Occurrence, Race, RaceReport, ScanReport};
+use rowlock_reports::scan::{ChangeReport, Occurrence, Race, ScanReport};
 
 use self::compare::{Age, Evidence};
 use super::options::ScanOptions;
-use super::passes::{Agenda, Raced, Scanner};
-use super::plan::notes::{Note, Notes};
+use super::plan::notes::Notes;
 use super::plan::selection::Selection;
-use super::request::capture::NoteId;
-use super::rows::shape::Vocabulary;
+use super::race::racer::can_try_fixes;
+use super::race::results::Raced;
 use super::rows::state::States;
-use super::suite::Version;
+use super::runs::{Recording, Rerun, Scanner};
 use super::suite::diff::{BaseCopy, BuildOutput, Change, ChangedFile, FileKind};
+use super::suite::{Remarks, Version};
+use super::workers::{self, Scan};
 use crate::run::{Failure, TryFixes};
 use crate::supervise;
+
+/// Completes "Running 3 tests on the base commit, in order to".
+const TO_REPEAT: &str = "repeat the races that had findings";
 
 /// The version of the project before the pull request. Many scans never need to run it, so its copy
 /// of the project is made on first use.
@@ -59,40 +62,35 @@ impl<'a> Base<'a> {
 struct PullRequest<'a, 's> {
     scanner: &'a mut Scanner<'s>,
     head: Version<'a>,
-    /// The requests that the tests have sent in their first run, with the pull request's changes in
-    /// place.
-    notes: &'a Notes,
     base: Base<'a>,
     /// The options for repeating a race on the base commit. They have no `shard`, because the race
     /// must run in the shard that has found it, although its statements on the base could assign it
     /// to another.
     repeated: ScanOptions,
     summary: ChangeReport,
+    evidence: Evidence,
+    /// The races whose tests have failed on the base commit, or cannot be named there.
+    unrepeated: Vec<Race>,
 }
 
-/// Races the requests that a pull request affects, and separates the new findings from those that
-/// its base commit has too. `notes` has the requests from the first run of the tests.
+/// Completes the scan of a pull request after the first run of the tests, in which `scan` has raced
+/// the requests that run a changed function. It races the requests that the change affects in other
+/// ways, and separates the new findings from those that the base commit has too.
 pub(super) fn scan(
     scanner: &mut Scanner<'_>,
+    scan: &Scan<'_>,
     change: &Change,
     head: Version<'_>,
-    notes: &Notes,
-) -> Result<Raced, Failure> {
+    recording: &mut Recording,
+) -> Result<ScanReport, Failure> {
     let options = scanner.options;
     let has_named_tests = scanner.suite.has_named_tests();
-    let mut without_fixes = options.clone();
-    // Fixes are worth their time only for a finding that has turned out to be new.
-    if options.check.fixes != TryFixes::Never {
-        without_fixes.check.fixes = TryFixes::AdviceOnly;
-    }
-    let repeated = ScanOptions {
-        shard: None,
-        ..without_fixes.clone()
-    };
-    let mut pull_request = PullRequest {
+    let edits = scanner.suite.edits();
+    // A function that no request has run may have configured the application when it started.
+    let idle_functions = Vec::from_iter(&edits.functions - &recording.notes.functions);
+    let pull_request = PullRequest {
         scanner,
         head,
-        notes,
         base: Base {
             change,
             output: if has_named_tests {
@@ -103,72 +101,86 @@ pub(super) fn scan(
             copy: None,
             states: States::new(options),
         },
-        repeated,
+        repeated: ScanOptions {
+            shard: None,
+            ..options.clone()
+        },
+        evidence: Evidence::default(),
+        unrepeated: Vec::new(),
         summary: ChangeReport {
             reference: change.reference.clone(),
             commit: change.commit.clone(),
             follows_functions: has_named_tests,
+            changes_application: edits.has_others || !edits.functions.is_empty(),
+            has_compared_statements: edits.has_others || !idle_functions.is_empty(),
+            idle_functions,
             dependencies: names(change.files_of(FileKind::Dependency)),
             tests: names(change.files_of(FileKind::Test)),
             ..ChangeReport::default()
         },
     };
-    let selection = &pull_request.select()?;
-    let agenda = Agenda {
-        selection,
-        tests: if options.is_thorough {
-            selection.all_tests()
-        } else {
-            selection.varied_tests()
-        },
-        options: &without_fixes,
-        only: None,
-        is_same_code: true,
-    };
-    let mut raced = pull_request.scanner.race(head, &agenda)?;
-    pull_request.remove_old_findings(&mut raced)?;
-    raced.report.change = Some(pull_request.summary);
-    Ok(raced)
+    pull_request.run(scan, recording)
 }
 
-impl<'a> PullRequest<'a, '_> {
-    /// Selects the requests that have run a changed function, or whose statements or table
-    /// definitions are different on the base commit.
-    fn select(&mut self) -> Result<Selection<'a>, Failure> {
-        let edits = self.scanner.suite.edits();
-        self.summary.changes_application = edits.has_others || !edits.functions.is_empty();
-        // A function that no request has run may have configured the application when it started.
-        self.summary.idle_functions = Vec::from_iter(&edits.functions - &self.notes.functions);
-        let is_explained = !edits.has_others && self.summary.idle_functions.is_empty();
-        self.summary.has_compared_statements = !is_explained;
-        let differing = if is_explained {
-            BTreeSet::new()
-        } else {
-            self.differing_requests()?
-        };
-        let selection = Selection::affected(self.notes, &differing);
-        self.summary.changed_routes = selection.changed_routes();
-        Ok(selection)
+impl PullRequest<'_, '_> {
+    fn run(mut self, scan: &Scan<'_>, recording: &mut Recording) -> Result<ScanReport, Failure> {
+        let results = |recording: &Recording| scan.results(&recording.notes, &recording.selection);
+        let raced = results(recording)?;
+        let first_open = self.evidence.open_races(&raced.report);
+        let compared = self.tests_to_compare(&recording.notes);
+        let (on_base, remarks) =
+            self.run_on_base(&recording.notes, &raced, &first_open, &compared)?;
+        if !compared.is_empty() && !supervise::is_interrupted() {
+            self.select_differing(recording, &compared, &on_base, remarks);
+            let aim = "race the requests whose SQL statements or tables the change alters";
+            self.scanner.race_pending(self.head, scan, recording, aim);
+        }
+        let notes = &recording.notes;
+        let raced = results(recording)?;
+        let files = self.base.change.files.iter().map(|file| file.path.clone());
+        self.evidence.set_head(&raced.report.races, files.collect());
+        let mut open = self.evidence.open_races(&raced.report);
+        open.retain(|race| !first_open.contains(race));
+        self.run_on_base(notes, &raced, &open, &BTreeSet::new())?;
+        self.settle_unrepeated(notes, &raced.report)?;
+        self.try_fixes(scan, &raced.report);
+
+        let mut report = results(recording)?.report;
+        self.remove_old_findings(&mut report);
+        self.summary.changed_routes = recording.selection.changed_routes(notes);
+        report.cost += self.evidence.cost;
+        report.change = Some(self.summary);
+        Ok(report)
     }
 
-    /// Finds the requests that the pull request affects although they run no changed function, for
-    /// example through a changed model. For each distinct such request, it runs one test on the
-    /// base commit. Returns the requests of those tests whose statements or table definitions are
-    /// different there.
-    fn differing_requests(&mut self) -> Result<BTreeSet<NoteId>, Failure> {
-        let notes = self.notes;
-        let others = Selection::new(notes, |_, note| note.functions.is_empty().then(String::new));
-        let has_named_tests = self.scanner.suite.has_named_tests();
-        let tests = if has_named_tests {
-            BTreeSet::from_iter(others.first_tests())
-        } else {
-            BTreeSet::from_iter(0..notes.tests.len())
-        };
-        if tests.is_empty() || supervise::is_interrupted() {
-            return Ok(BTreeSet::new());
+    /// Returns the tests whose statements are compared with those on the base commit. A change can
+    /// affect a request that runs no changed function, for example through a model. The result has
+    /// one test for each distinct such request, unless the changed functions explain the whole change.
+    fn tests_to_compare(&self, notes: &Notes) -> BTreeSet<usize> {
+        if !self.summary.has_compared_statements {
+            return BTreeSet::new();
         }
-        let named = has_named_tests.then(|| notes.names(tests.iter().copied()));
-        let (on_base, remarks) = self.scanner.note(self.base.version()?, named)?;
+        if !self.scanner.suite.has_named_tests() {
+            return BTreeSet::from_iter(0..notes.tests.len());
+        }
+        let mut seen = BTreeSet::new();
+        let distinct = notes.writers().filter(|(_, note)| {
+            note.functions.is_empty()
+                && note.obstacle.is_none()
+                && seen.insert(&note.analysis.identity)
+        });
+        distinct.map(|((test, _), _)| test).collect()
+    }
+
+    /// Selects the requests of the `compared` tests whose statements or table definitions are
+    /// different on the base commit.
+    fn select_differing(
+        &mut self,
+        recording: &mut Recording,
+        compared: &BTreeSet<usize>,
+        on_base: &Notes,
+        remarks: Remarks,
+    ) {
         if on_base.tests.is_empty() {
             self.summary.base_problem = remarks.problem;
         } else if self.base.states.vocabulary().definitions
@@ -181,46 +193,194 @@ impl<'a> PullRequest<'a, '_> {
             self.summary.idle_migrations = names(files.filter(|file| file.is_migration()));
         }
         let known = BTreeSet::from_iter(on_base.writers().map(|(_, note)| note.analysis.signature));
-        let compared = notes
-            .writers()
-            .filter(|((test, _), _)| tests.contains(test));
-        let differing = compared.filter(|(_, note)| !known.contains(&note.analysis.signature));
-        Ok(differing.map(|(id, _)| id).collect())
-    }
-
-    /// Repeats each race that has a finding on the base commit. Findings that occur there too, or
-    /// for which that could not be determined, are moved from the race reports to `self.summary`.
-    fn remove_old_findings(&mut self, raced: &mut Raced) -> Result<(), Failure> {
-        let changed = self.base.change.files.iter().map(|file| file.path.clone());
-        let mut evidence = Evidence::new(&raced.report.races, changed.collect());
-        let mut open = evidence.open_races(&raced.report);
-        if !open.is_empty() && !supervise::is_interrupted() {
-            let have_tests_passed = if self.scanner.suite.has_named_tests() {
-                self.repeat_tests_on_base(raced, &open, &mut evidence)?
-            } else {
-                self.race_routes_on_base(&open, &mut evidence)?
-            };
-            evidence.vocabularies = self.vocabularies();
-            open = evidence.open_races(&raced.report);
-            // A test that was written for the change may fail on the base before it reaches an old
-            // race.
-            if !have_tests_passed && !open.is_empty() && !supervise::is_interrupted() {
-                self.base.copy()?.undo_tests()?;
-                self.base.states = States::new(self.scanner.options);
-                self.race_routes_on_base(&open, &mut evidence)?;
-                evidence.vocabularies = self.vocabularies();
+        for (id, note) in recording.notes.writers() {
+            if compared.contains(&id.0) && !known.contains(&note.analysis.signature) {
+                recording.selection.add_differing(&recording.notes, id);
             }
         }
-        if supervise::is_interrupted() {
-            evidence.doubt_all(&open, "the scan was interrupted");
+    }
+
+    /// Calls `body` in the copy of the base commit, with workers that run only the races between the
+    /// same routes as one of `races`.
+    fn with_base<T>(
+        &mut self,
+        races: &[Race],
+        body: impl FnOnce(&mut Scanner<'_>, Version<'_>, &Scan<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let version = self.base.version()?;
+        let _directory = self.scanner.suite.enter(version)?;
+        let Scanner {
+            observer,
+            protection,
+            ..
+        } = *self.scanner;
+        let result = workers::run(&self.repeated, Some(races), observer, protection, |scan| {
+            body(self.scanner, version, scan)
+        });
+        self.evidence.vocabularies =
+            vec![self.head.states.vocabulary(), version.states.vocabulary()];
+        result
+    }
+
+    /// Starts the tests on the base commit once, for two purposes. It repeats `races` with the same
+    /// requests of the same tests, and adds the results to the evidence. It also runs the `compared`
+    /// tests, and returns their notes.
+    fn run_on_base(
+        &mut self,
+        notes: &Notes,
+        raced: &Raced,
+        mut races: &[Race],
+        compared: &BTreeSet<usize>,
+    ) -> Result<(Notes, Remarks), Failure> {
+        if !self.scanner.suite.has_named_tests() {
+            self.unrepeated
+                .extend_from_slice(std::mem::take(&mut races));
         }
-        raced.report.cost += evidence.cost;
-        self.complete_new_races(raced, &evidence);
+        let aim = match (races.is_empty(), compared.is_empty()) {
+            _ if supervise::is_interrupted() => return Ok(Default::default()),
+            (true, true) => return Ok(Default::default()),
+            (true, false) => "find the requests whose SQL statements the change alters",
+            (false, true) => TO_REPEAT,
+            (false, false) => &format!("compare their SQL statements, and to {TO_REPEAT}"),
+        };
+        let sources = raced
+            .sources
+            .iter()
+            .filter(|(race, _)| races.contains(race));
+        let requests = BTreeSet::from_iter(sources.clone().flat_map(|(_, requests)| requests));
+        // Each request is its own variant, so that no similar request takes its place.
+        let mut selection = Selection::of(notes, |id, _| {
+            requests.contains(&id).then(|| format!("{id:?}"))
+        });
+        let ((on_base, remarks), mut repeated) =
+            self.with_base(races, |scanner, version, scan| {
+                let raced = &selection.take_due_tests();
+                let rerun = Rerun {
+                    version,
+                    notes,
+                    is_same_code: false,
+                    raced,
+                    noted: compared,
+                    aim,
+                };
+                let noted = if scanner.suite.has_named_tests() {
+                    scanner.run_again(&rerun, scan, &mut selection)
+                } else {
+                    scanner.note_all(version, scan)
+                };
+                Ok((noted, scan.results(notes, &selection)?))
+            })?;
+        // If the base rejects a request or has no route for it, the request cannot have a race
+        // there. So its skipped race is no reason to doubt that a finding is new.
+        repeated
+            .report
+            .races
+            .retain(|report| !compare::was_not_sent(report));
+        self.evidence.add(repeated.report.clone());
+        for (race, requests) in sources {
+            let have_passed = requests.iter().all(|(test, _)| {
+                on_base
+                    .find(notes.name(*test))
+                    .is_some_and(|at| on_base.tests[at].has_passed)
+            });
+            if compare::was_repeated(requests, &repeated) {
+                self.evidence.repeated.push((race.clone(), have_passed));
+            }
+            if !have_passed || remarks.problem.is_some() {
+                self.unrepeated.push(race.clone());
+            }
+            // A request that runs no changed function may have been selected only because its test
+            // fails on the base. Its race may well be old, so the finding is undecided.
+            let is_unchanged = requests
+                .iter()
+                .all(|id| notes.get(*id).functions.is_empty());
+            if is_unchanged && !have_passed {
+                self.evidence
+                    .doubt_unraced(std::slice::from_ref(race), "its test fails there");
+            }
+        }
+        Ok((on_base, remarks))
+    }
+
+    /// Looks for the open findings with other requests, if the base commit could not repeat theirs.
+    fn settle_unrepeated(&mut self, notes: &Notes, report: &ScanReport) -> Result<(), Failure> {
+        let mut open = self.evidence.open_races(report);
+        let mut is_needed = open.iter().any(|race| self.unrepeated.contains(race));
+        if is_needed && !self.scanner.suite.has_named_tests() && !supervise::is_interrupted() {
+            self.race_routes_on_base(notes, &open)?;
+            open = self.evidence.open_races(report);
+            is_needed = self.summary.base_problem.is_some() && !open.is_empty();
+        }
+        // A test that was written for the change may fail on the base before it reaches an old race.
+        if is_needed && !supervise::is_interrupted() {
+            self.base.copy()?.undo_tests()?;
+            self.base.states = States::new(self.scanner.options);
+            self.race_routes_on_base(notes, &open)?;
+        }
+        if supervise::is_interrupted() {
+            self.evidence.doubt_all(&open, "the scan was interrupted");
+        }
+        Ok(())
+    }
+
+    /// Runs all tests on the base commit, races whichever of their requests go to the routes of
+    /// `races`, and adds the results to the evidence. `head` has the notes of the pull request.
+    fn race_routes_on_base(&mut self, head: &Notes, races: &[Race]) -> Result<(), Failure> {
+        let (repeated, notes, remarks) = self.with_base(races, |scanner, version, scan| {
+            let (mut notes, mut remarks) = scanner.note_all(version, scan);
+            notes.rename_routes_as_in(head);
+            let is_raced = |route: &String| races.iter().any(|race| race.routes.contains(route));
+            let mut selection =
+                Selection::of(&notes, |_, note| is_raced(&note.endpoint).then(String::new));
+            let raced = &selection.take_due_tests();
+            let rerun = Rerun {
+                version,
+                notes: &notes,
+                is_same_code: true,
+                raced,
+                noted: &BTreeSet::new(),
+                aim: TO_REPEAT,
+            };
+            remarks.extend(scanner.run_again(&rerun, scan, &mut selection).1);
+            Ok((scan.results(&notes, &selection)?, notes, remarks))
+        })?;
+        self.evidence.add(repeated.report);
+        self.evidence.doubt_failed_tests(head, &notes);
+        if remarks.problem.is_some() && self.base.copy()?.has_own_tests {
+            self.evidence
+                .doubt_unraced(races, "its tests did not run properly");
+        }
+        self.summary.base_problem = remarks.problem;
+        Ok(())
+    }
+
+    /// Tries fixes for the errors that have turned out to be new. An old error is not worth that time.
+    fn try_fixes(&self, scan: &Scan<'_>, report: &ScanReport) {
+        let fixable = report.races.iter().filter(|report| {
+            report.occurrences.iter().any(|found| {
+                found.is_new_error()
+                    && can_try_fixes(found)
+                    && self.evidence.age(&report.race, found) == Age::New
+            })
+        });
+        let races = Vec::from_iter(fixable.map(|report| report.race.clone()));
+        if !races.is_empty() && self.repeated.check.fixes != TryFixes::Never {
+            self.scanner
+                .observer
+                .repeating("Looking for fixes for the new findings");
+            scan.try_fixes(&races);
+        }
+    }
+
+    /// Moves the findings that occur on the base commit too, or for which that could not be
+    /// determined, from the reports of their races to `self.summary`.
+    fn remove_old_findings(&mut self, scanned: &mut ScanReport) {
+        let evidence = &self.evidence;
         let fail_on = self.repeated.check.policy.fail_on;
         let fails = |found: &Occurrence| {
             found.is_new_error() && !fail_on.status(Some(&found.finding)).is_success()
         };
-        for report in &mut raced.report.races {
+        for report in &mut scanned.races {
             for mut occurrence in std::mem::take(&mut report.occurrences) {
                 let race = report.race.clone();
                 match evidence.age(&race, &occurrence) {
@@ -243,7 +403,7 @@ impl<'a> PullRequest<'a, '_> {
             }
         }
         // Another race may have shown that the same finding is new.
-        let reports = raced.report.races.iter();
+        let reports = scanned.races.iter();
         let new = BTreeSet::from_iter(reports.flat_map(|report| {
             report
                 .occurrences
@@ -253,226 +413,9 @@ impl<'a> PullRequest<'a, '_> {
         self.summary
             .undecided
             .retain(|(race, found, _)| !new.contains(&(found.level(), found.key(race))));
-        Ok(())
-    }
-
-    /// Returns the table and column names of the pull request's database and of the base commit's,
-    /// as far as the tests that have run so far reveal them.
-    fn vocabularies(&self) -> Vec<Arc<Vocabulary>> {
-        vec![self.head.states.vocabulary(), self.base.states.vocabulary()]
-    }
-
-    /// Repeats `races` on the base commit with the same requests of the same tests, and adds the
-    /// results to `evidence`. Returns whether all those tests have passed there.
-    fn repeat_tests_on_base(
-        &mut self,
-        raced: &Raced,
-        races: &[Race],
-        evidence: &mut Evidence,
-    ) -> Result<bool, Failure> {
-        let selection = requests_of(races, raced, self.notes);
-        let agenda = Agenda {
-            is_same_code: false,
-            ..repetition(&selection, races, &self.repeated)
-        };
-        let mut repeated = self.scanner.race(self.base.version()?, &agenda)?;
-        let has_passed = |test| repeated.progress.passed.contains(test);
-        let have_passed = agenda.tests.iter().all(has_passed) && repeated.report.problem.is_none();
-        // If the base rejects a request or has no route for it, the request cannot have a race
-        // there. So its skipped race is no reason to doubt that a finding is new.
-        repeated
-            .report
-            .races
-            .retain(|report| !compare::was_not_sent(report));
-        evidence.add(repeated.report.clone());
-        for (race, requests) in raced
-            .sources
-            .iter()
-            .filter(|(race, _)| races.contains(race))
-        {
-            let have_own_passed = requests.iter().all(|(test, _)| has_passed(test));
-            if compare::was_repeated(requests, &repeated) {
-                evidence.repeated.push((race.clone(), have_own_passed));
-            }
-            // A request that runs no changed function may have been selected only because its test
-            // fails on the base. Its race may well be old, so the finding is undecided.
-            let is_unchanged = requests
-                .iter()
-                .all(|id| self.notes.get(*id).functions.is_empty());
-            if is_unchanged && !have_own_passed {
-                evidence.doubt_unraced(std::slice::from_ref(race), "its test fails there");
-            }
-        }
-        Ok(have_passed)
-    }
-
-    /// Runs all tests on the base commit, and races whichever of their requests go to the routes of
-    /// `races`. This is used if the original requests cannot be repeated there. The results are
-    /// added to `evidence`. Returns whether the tests have run without a problem.
-    fn race_routes_on_base(
-        &mut self,
-        races: &[Race],
-        evidence: &mut Evidence,
-    ) -> Result<bool, Failure> {
-        let version = self.base.version()?;
-        let (mut notes, remarks) = self.scanner.note(version, None)?;
-        notes.rename_routes_as_in(self.notes);
-        let is_raced = |note: &Note| {
-            races
-                .iter()
-                .any(|race| race.routes.contains(&note.endpoint))
-        };
-        let selection = Selection::new(&notes, |_, note| is_raced(note).then(String::new));
-        let agenda = repetition(&selection, races, &self.repeated);
-        let repeated = self.scanner.race(version, &agenda)?.report;
-        let problem = remarks.problem.or(repeated.problem.clone());
-        evidence.add(repeated);
-        evidence.doubt_failed_tests(self.notes, &notes);
-        if problem.is_some() && version.base.is_some_and(|base| base.has_own_tests) {
-            evidence.doubt_unraced(races, "its tests did not run properly");
-        }
-        self.summary.base_problem = problem;
-        Ok(self.summary.base_problem.is_none())
-    }
-
-    /// Runs the races whose errors seem new once more on the pull request's code, this time to
-    /// their end and with the search for fixes.
-    ///
-    /// A search keeps only the most significant symptom of each cause. A search that the time
-    /// budget has cut short may therefore report another symptom than the complete search on the
-    /// base commit did, although both have found the same race.
-    fn complete_new_races(&mut self, raced: &mut Raced, evidence: &Evidence) {
-        let has_new_error = |report: &&RaceReport| {
-            let mut errors = report
-                .occurrences
-                .iter()
-                .filter(|found| found.is_new_error());
-            errors.any(|found| evidence.age(&report.race, found) == Age::New)
-        };
-        let reports = raced.report.races.iter().filter(has_new_error);
-        let races = Vec::from_iter(reports.map(|report| report.race.clone()));
-        if races.is_empty() {
-            return;
-        }
-        self.scanner
-            .observer
-            .repeating("Examining the findings that seem new, and looking for fixes");
-        let options = &ScanOptions {
-            shard: None,
-            ..self.scanner.options.clone()
-        };
-        let selection = requests_of(&races, raced, self.notes);
-        match self
-            .scanner
-            .race(self.head, &repetition(&selection, &races, options))
-        {
-            Ok(repeated) => replace_results(&mut raced.report, &races, repeated.report),
-            // The findings are still valid, and are reported without fixes.
-            Err(failure) => raced
-                .report
-                .notes
-                .push(format!("No fixes were tried: {failure}")),
-        }
     }
 }
 
 fn names<'a>(files: impl Iterator<Item = &'a ChangedFile>) -> Vec<String> {
     files.map(|file| file.path.display().to_string()).collect()
-}
-
-/// Selects exactly the recorded requests that took part in `races`, and no similar ones.
-fn requests_of<'a>(races: &[Race], raced: &Raced, notes: &'a Notes) -> Selection<'a> {
-    let sources = raced
-        .sources
-        .iter()
-        .filter(|(race, _)| races.contains(race));
-    let requests = BTreeSet::from_iter(sources.flat_map(|(_, requests)| requests));
-    Selection::new(notes, |id, _| {
-        requests.contains(&id).then(|| format!("{id:?}"))
-    })
-}
-
-/// Returns a plan that races the selected requests, but only in races between the same routes as
-/// one of `races`.
-fn repetition<'a>(
-    selection: &'a Selection<'a>,
-    races: &'a [Race],
-    options: &'a ScanOptions,
-) -> Agenda<'a> {
-    Agenda {
-        selection,
-        tests: selection.all_tests(),
-        options,
-        only: Some(races),
-        is_same_code: true,
-    }
-}
-
-/// Replaces the findings of each of `races` in `report` by those from a second search of the same
-/// race, which are in `repeated`. A race keeps its findings if the second search was incomplete or
-/// found nothing.
-fn replace_results(report: &mut ScanReport, races: &[Race], repeated: ScanReport) {
-    report.cost += repeated.cost;
-    for first in report
-        .races
-        .iter_mut()
-        .filter(|first| races.contains(&first.race))
-    {
-        let key = |race: &Race| (race.test.clone(), race.routes.clone(), race.basis.name());
-        let same = repeated
-            .races
-            .iter()
-            .filter(|other| key(&other.race) == key(&first.race));
-        let same = Vec::from_iter(same);
-        let occurrences = Vec::from_iter(same.iter().flat_map(|other| other.occurrences.clone()));
-        if !occurrences.is_empty()
-            && same
-                .iter()
-                .all(|other| other.coverage == Coverage::Complete)
-        {
-            first.occurrences = occurrences;
-            first.coverage = Coverage::Complete;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rowlock_reports::scan::{FindingKind, Reason};
-
-    use super::*;
-    use crate::scan::plan::queue::tests::{occurrence, report};
-
-    #[test]
-    fn only_a_complete_search_with_a_finding_replaces_one_that_was_cut_short() {
-        let scan = |coverage, kind: Option<FindingKind>| {
-            let mut race = report(coverage);
-            race.occurrences.extend(kind.map(occurrence));
-            ScanReport {
-                races: vec![race],
-                ..ScanReport::default()
-            }
-        };
-        let cut_short = || Coverage::CutShort(Reason::OutOfTime);
-        for (repeated, expected) in [
-            (
-                scan(Coverage::Complete, Some(FindingKind::Lost)),
-                FindingKind::Lost,
-            ),
-            (scan(Coverage::Complete, None), FindingKind::Twice),
-            (
-                scan(cut_short(), Some(FindingKind::Lost)),
-                FindingKind::Twice,
-            ),
-        ] {
-            let mut first = scan(cut_short(), Some(FindingKind::Twice));
-            let races = [first.races[0].race.clone()];
-            replace_results(&mut first, &races, repeated);
-            let kinds = first.races[0]
-                .occurrences
-                .iter()
-                .map(|found| found.finding.kind);
-            assert_eq!(Vec::from_iter(kinds), [expected]);
-        }
-    }
 }

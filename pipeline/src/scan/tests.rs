@@ -1,18 +1,17 @@
 //! Tests which tests a scan runs again, and in which order. They use a fake test suite, and so need
-//! no server.
+//! no server. Its first run leaves no fork, and its later runs have requests that cannot be raced.
 
 use std::sync::Mutex;
 
-use rowlock_reports::scan::Reason;
+use rowlock_reports::scan::{Coverage, Reason};
 
 use super::options::lock;
-use super::passes::{TO_RACE, TO_RACE_DEFERRED, TO_RETRY, WAITING_REQUESTS_MAX};
 use super::plan::notes::Notes;
 use super::plan::planner::tests::{BUY, test};
-use super::request::capture::Wait;
+use super::request::capture::Role;
 use super::suite::diff::Entered;
 use super::suite::diff::tests::Repository;
-use super::suite::{Edits, Pass, Receiver, Remarks};
+use super::suite::{Edits, Event, Forked, Receiver, Remarks, TestRun};
 use super::*;
 
 const CHECKED_BUY: &str = "SELECT * FROM seat; UPDATE seat SET owner = 1";
@@ -26,11 +25,9 @@ struct FakeTest {
     sql_on_base: Option<&'static str>,
     /// The changed function that it runs.
     function: Option<&'static str>,
-    /// The test that must have run before it.
-    depends_on: Option<&'static str>,
+    shared_file: Option<&'static str>,
     /// Whether the test passes in the first run of the suite, and fails in all later runs.
     passes_once: bool,
-    changes_files: bool,
 }
 
 fn fakes<const N: usize>(tests: [(&str, &'static str); N]) -> [FakeTest; N] {
@@ -47,7 +44,7 @@ struct FakeSuite {
     edits: Edits,
     /// The names of the tests in each run of the suite. A test that ran without being recorded for
     /// races is in parentheses.
-    passes: Vec<String>,
+    runs: Vec<String>,
 }
 
 impl Suite for FakeSuite {
@@ -61,44 +58,37 @@ impl Suite for FakeSuite {
         Ok(None)
     }
 
-    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+    fn run(&mut self, run: &TestRun<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
         let all = Vec::from_iter(self.tests.iter().map(|test| test.name.as_str()));
-        let names = pass.tests.as_ref().unwrap_or(&all);
+        let names = run.tests.as_ref().unwrap_or(&all);
         let mut log = Vec::new();
         for (position, name) in names.iter().enumerate() {
             let fake = self.tests.iter().find(|test| test.name == *name).unwrap();
-            let is_recorded = pass
-                .recorded
-                .as_ref()
-                .map(|recorded| recorded.contains(name));
-            log.push(if is_recorded == Some(true) {
+            let is_raced = matches!(&run.forked, Forked::Tests(raced) if raced.contains(name));
+            log.push(if is_raced {
                 fake.name.clone()
             } else {
                 format!("({name})")
             });
-            let sql = pass.version.base.and(fake.sql_on_base).unwrap_or(fake.sql);
+            let sql = run.version.base.and(fake.sql_on_base).unwrap_or(fake.sql);
             let mut test = test(&[("POST", &name[..1], sql)]);
             test.origin.name = fake.name.clone();
             test.position = position;
-            if fake.changes_files {
-                test.wait = Wait::ForEnd;
-            }
+            test.shared_file = fake.shared_file.map(str::to_owned);
+            test.requests[0].role = Role::default();
             test.requests[0]
                 .functions
                 .extend(fake.function.map(str::to_owned));
-            if is_recorded.is_some() {
-                test.requests[0].replay = Err("there is no server".to_owned().into());
-            }
-            test.has_passed = fake
-                .depends_on
-                .is_none_or(|other| names[..position].contains(&other))
-                && (self.passes.is_empty() || !fake.passes_once);
+            test.requests[0].replay = Err(if is_raced {
+                "there is no server".to_owned().into()
+            } else {
+                Reason::NotSentAgain
+            });
+            test.has_passed = self.runs.is_empty() || !fake.passes_once;
             test.requests.truncate(usize::from(test.has_passed));
-            if is_recorded != Some(false) && !receive(test) {
-                break;
-            }
+            receive(Event::Test(test));
         }
-        self.passes.push(log.join(" "));
+        self.runs.push(log.join(" "));
         Ok(Remarks::default())
     }
 
@@ -136,15 +126,15 @@ fn observed_scan(
     let mut suite = FakeSuite {
         tests: tests.to_vec(),
         edits: edits.unwrap_or_default(),
-        passes: Vec::new(),
+        runs: Vec::new(),
     };
     let protection = &Protection::of_services(options);
     let report = super::scan(&mut suite, options, observer, protection, change.as_ref()).unwrap();
-    (suite.passes.split_off(1), report)
+    (suite.runs.split_off(1), report)
 }
 
 #[test]
-fn requests_that_read_before_they_write_come_first_and_their_tables_take_turns() {
+fn one_test_for_each_distinct_request_without_a_fork_runs_again_in_the_usual_order() {
     let tests = fakes([
         ("a", BUY),
         ("b", CHECKED_BUY),
@@ -153,8 +143,8 @@ fn requests_that_read_before_they_write_come_first_and_their_tables_take_turns()
         ("d", "SELECT * FROM seat"),
         ("e", CHECKED_NOTE),
     ]);
-    let (passes, report) = scan(&tests, None);
-    assert_eq!(passes, ["b e c a b2"]);
+    let (runs, report) = scan(&tests, None);
+    assert_eq!(runs, ["a b c e"]);
     assert_eq!(
         (report.tests, report.writing, report.distinct, report.alike),
         (6, 5, 4, 1)
@@ -172,40 +162,35 @@ fn a_thorough_scan_leaves_out_no_request_as_similar() {
 }
 
 #[test]
-fn a_large_suite_runs_its_distinct_requests_before_all_tests() {
-    let alike = (0..WAITING_REQUESTS_MAX).flat_map(|number| fakes([(&format!("a{number}"), BUY)]));
-    let tests = Vec::from_iter(alike.chain(fakes([("b", CHECKED_BUY)])));
-    let (passes, report) = scan(&tests, None);
-    let all = Vec::from_iter(tests.iter().map(|test| &*test.name)).join(" ");
-    assert_eq!(passes, ["b a0", &all]);
-    assert_eq!(report.unreached_tests, None);
+fn a_test_runs_again_after_the_earlier_tests_of_its_file_unless_it_is_isolated() {
+    let mut tests = fakes([
+        ("a", "SELECT 1"),
+        ("b", "SELECT 1"),
+        ("c", BUY),
+        ("d", "SELECT 1"),
+    ]);
+    assert_eq!(scan(&tests, None).0, ["c"]);
+    for (test, file) in tests.iter_mut().zip(["x", "y", "y", "y"]) {
+        test.shared_file = Some(file);
+    }
+    assert_eq!(scan(&tests, None).0, ["(b) c"]);
 }
 
 #[test]
-fn the_pairs_of_a_test_that_changes_files_wait_for_all_copies() {
-    let mut tests = fakes([("a", BUY), ("b", BUY), ("c", BUY)]);
-    tests[0].changes_files = true;
-    let (passes, report) = scan(&tests, None);
-    assert_eq!(passes, ["a b c", "a"]);
-    assert_eq!(report.unreached_tests, None);
-}
-
-#[test]
-fn a_test_that_fails_out_of_order_runs_again_after_those_before_it() {
+fn a_test_that_fails_in_its_second_run_gets_no_third() {
     let mut tests = fakes([("a", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
-    tests[1].depends_on = Some("a");
-    let (passes, report) = scan(&tests, None);
-    assert_eq!(passes, ["b a c", "(a) b"]);
-    assert_eq!(report.unreached_tests, None);
-
     tests[1].passes_once = true;
-    let report = scan(&tests, None).1;
+    let (runs, report) = scan(&tests, None);
+    assert_eq!(runs, ["a b c"]);
     assert_eq!(report.unreached_tests, Some((1, Reason::NotSentAgain)));
     assert_eq!(report.distinct, 3);
-    assert_eq!(report.races[2].race.routes, ["POST b"]);
+    assert_eq!(
+        report.races[1].coverage,
+        Coverage::Skipped(Reason::NotSentAgain)
+    );
 }
 
-/// Collects the lines of progress that announce each later pass.
+/// Collects the lines of progress that announce each later run.
 #[derive(Default)]
 struct Purposes(Mutex<Vec<String>>);
 
@@ -216,18 +201,15 @@ impl ScanObserver for Purposes {
 }
 
 #[test]
-fn each_later_pass_says_why_it_is_needed() {
-    let mut tests = fakes([("a", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
-    tests[1].depends_on = Some("a");
-    tests[2].changes_files = true;
+fn a_second_run_names_its_tests_and_its_reason() {
+    let tests = fakes(["a", "b", "c", "d"].map(|name| (name, BUY)));
     let purposes = Purposes::default();
     observed_scan(&tests, None, ScanOptions::default(), &purposes);
     assert_eq!(
         purposes.0.into_inner().unwrap(),
         [
-            format!("Running 3 tests again, in order to {TO_RACE}"),
-            format!("Running 1 test again, in order to {TO_RACE_DEFERRED}"),
-            format!("Running 2 tests again, in order to {TO_RETRY}"),
+            "Running 4 tests again, in order to race requests or calls that could not be replayed \
+             from the first run (a, b, c and 1 more)"
         ]
     );
 }
@@ -241,14 +223,14 @@ fn edits(functions: &[&str], has_others: bool) -> Option<Edits> {
 }
 
 #[test]
-fn the_changed_functions_take_turns_with_one_test_for_each_distinct_request() {
+fn only_the_requests_that_run_a_changed_function_are_selected() {
     let mut tests = fakes(["a", "a2", "a3", "b", "c", "d"].map(|name| (name, BUY)));
     for (at, function) in [(1, "helper"), (2, "helper"), (3, "helper"), (4, "view")] {
         tests[at].function = Some(function);
     }
     assert_eq!(
         scan(&tests, edits(&["helper", "view"], false)).0,
-        ["a2 c b"]
+        ["a2 b c"]
     );
 }
 
@@ -262,7 +244,7 @@ fn the_base_is_noted_only_if_the_functions_of_the_requests_do_not_explain_the_ch
         edits(&["view"], true),
         edits(&["view", "create_app"], false),
     ] {
-        assert_eq!(scan(&tests, edits).0, ["(a) (b)", "c b"]);
+        assert_eq!(scan(&tests, edits).0, ["c", "(a) (b)", "b"]);
     }
 }
 
@@ -272,8 +254,8 @@ fn one_route_for_each_function_and_each_route_with_other_statements_count_as_cha
     tests[0].function = Some("helper");
     tests[1].function = Some("helper");
     tests[2].sql_on_base = Some(CHECKED_BUY);
-    let (passes, report) = scan(&tests, edits(&["helper"], true));
-    assert_eq!(passes, ["(c) (d)", "a c b"]);
+    let (runs, report) = scan(&tests, edits(&["helper"], true));
+    assert_eq!(runs, ["a b", "(c) (d)", "c"]);
     assert_eq!(
         Vec::from_iter(report.change.unwrap().changed_routes),
         ["POST a", "POST c"]
@@ -301,7 +283,7 @@ fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
     }
     let mut notes = Notes::default();
     notes.add(
-        &test,
+        &mut test,
         &States::default().vocabulary(),
         &ScanOptions::default(),
     );
@@ -316,7 +298,7 @@ fn a_statement_that_leaves_its_transaction_changes_the_signature() {
     test.requests[1].outside_transaction.push(BUY.to_owned());
     let mut notes = Notes::default();
     notes.add(
-        &test,
+        &mut test,
         &States::default().vocabulary(),
         &ScanOptions::default(),
     );
@@ -331,7 +313,7 @@ fn a_renamed_route_is_recognized_by_its_test_or_by_its_writes() {
         test.origin.name = name.to_owned();
         let mut notes = Notes::default();
         notes.add(
-            &test,
+            &mut test,
             &States::default().vocabulary(),
             &ScanOptions::default(),
         );

@@ -1,19 +1,22 @@
-//! Runs the work of the [queue](super::plan::queue) on several threads while the tests are running.
+//! Runs the work of the [queue](super::plan::queue) on several threads.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock_reports::scan::{Race, RaceReport, Reason, ScanReport};
+use rowlock_reports::scan::{Race, RaceReport, Reason};
 
 use super::options::{Protection, ScanObserver, ScanOptions, lock};
-use super::plan::planner::{Depth, Planner};
-use super::plan::queue::{Assignment, Order, Queue, Work};
-use super::race::probe;
+use super::plan::notes::Notes;
+use super::plan::planner::Planner;
+use super::plan::queue::{Assignment, Queue, Work};
+use super::plan::selection::Selection;
 use super::race::racer::Racer;
-use super::race::results::{Results, Sources};
+use super::race::results::{Raced, Results};
+use super::race::{late_fork, probe};
 use super::request::capture::Test;
 use super::request::spec::RaceSpec;
+use super::rows::shape::Vocabulary;
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -23,13 +26,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a worker's stack in bytes, which is that of a main thread on Linux.
 const STACK_BYTES: usize = 8 << 20;
 
-/// The shared state of the worker threads while they run the races of one
-/// [agenda](super::passes::Agenda), which is a list of tests to race.
+/// The shared state of the worker threads while they race one version of the code.
 pub(crate) struct Scan<'a> {
+    options: &'a ScanOptions,
     protection: &'a Protection,
     observer: &'a dyn ScanObserver,
     workers: usize,
-    planner: Mutex<Planner<'a>>,
+    /// A thread that holds this lock must not lock the queue.
+    pub(super) planner: Mutex<Planner<'a>>,
     queue: Mutex<Queue>,
     changed: Condvar,
     /// The results of the races that have ended. A thread that holds this lock must not lock the
@@ -37,167 +41,217 @@ pub(crate) struct Scan<'a> {
     results: Mutex<Results>,
 }
 
-/// Starts the worker threads, calls `recorder`, and races the requests of the tests that it adds.
+/// Starts the worker threads, and calls `body`, which adds tests and collects their results.
 /// If `only` is set, only races between the same routes as one of those run (see
 /// [`Planner::repeating`]).
 ///
 /// # Errors
-/// Fails if `recorder` does, if an allowed or trusted service is a database server, or if no race
-/// can run.
-pub(super) fn run(
+/// Fails if `body` does, or if a thread cannot be started.
+pub(super) fn run<T>(
     options: &ScanOptions,
     only: Option<&[Race]>,
     observer: &dyn ScanObserver,
     protection: &Protection,
-    recorder: impl FnOnce(&Scan<'_>) -> Result<(), Failure>,
-) -> Result<(ScanReport, Sources), Failure> {
+    body: impl FnOnce(&Scan<'_>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let workers = options.check.jobs.unwrap_or(Threads::all_cores().count());
     let scan = Scan {
+        options,
         protection,
         observer,
         workers: workers.max(1),
         planner: Mutex::new(Planner::new(options).repeating(only)),
-        queue: Mutex::new(Queue::new(options.budget())),
+        queue: Mutex::new(Queue::new(options)),
         results: Mutex::default(),
         changed: Condvar::new(),
     };
     thread::scope(|scope| {
         let start = |_| {
             let worker = thread::Builder::new().stack_size(STACK_BYTES);
-            worker.spawn_scoped(scope, || scan.work(options)).map(drop)
+            worker.spawn_scoped(scope, || scan.work()).map(drop)
         };
-        let recorded = (0..scan.workers)
+        let result = (0..scan.workers)
             .try_for_each(start)
             .map_err(|error| Failure::Environment(format!("cannot start a thread: {error}")))
-            .and_then(|()| supervise::catch(|| recorder(&scan)).flatten());
-        scan.unless_failed(recorded);
+            .and_then(|()| supervise::catch(|| body(&scan)).flatten());
         scan.update(|queue| queue.is_closed = true);
-        scan.drain();
-    });
-    // If an allowed service has turned out to be a database server, that error comes first, because
-    // it may be the cause of any other failure.
-    protection.check()?;
-    let mut results = std::mem::take(&mut *lock(&scan.results));
-    let sources = std::mem::take(&mut results.sources);
-    let mut report = lock(&scan.planner).report(&results.unraced);
-    results.complete(&mut report);
-    let has_findings = report.races.iter().any(RaceReport::has_new_finding);
-    match lock(&scan.queue).failure.take() {
-        // Ctrl-C signals the whole process group, and so also ends the database servers. The
-        // resulting failure must not discard the findings.
-        Some(failure) if !(supervise::is_interrupted() && has_findings) => Err(failure),
-        _ => Ok((report, sources)),
-    }
+        result
+    })
 }
 
 impl Scan<'_> {
-    /// Returns whether the races of a further test would still run.
-    pub(super) fn has_time(&self) -> bool {
+    /// Returns why the races of a further test would not run, or `None` if they would.
+    pub(super) fn stop_reason(&self) -> Option<Reason> {
         let queue = lock(&self.queue);
-        let is_spent = queue.budget_left(Instant::now()) == Some(Duration::ZERO);
-        !is_spent && queue.failure.is_none() && !supervise::is_interrupted()
+        if queue.failure.is_some() || supervise::is_interrupted() {
+            return Some(Reason::Interrupted);
+        }
+        (queue.budget_left(Instant::now()) == Some(Duration::ZERO)).then_some(Reason::OutOfTime)
     }
 
-    /// Begins a run of the test suite that will add this number of `tests`, whose races are
-    /// executed in this `order`.
-    pub(super) fn begin_pass(&self, order: Order, tests: usize) {
-        self.update(|queue| {
-            queue.order = order;
-            queue.tests_left = tests;
-        });
+    /// Makes new work wait for the tests again, until [`drain`](Self::drain) is called.
+    pub(super) fn begin_tests(&self) {
+        lock(&self.queue).is_draining = false;
     }
 
-    /// Plans the races of a test, and returns when the test may go on.
-    pub(super) fn add(&self, test: Test, depth: Depth) {
-        lock(&self.results)
-            .locks
-            .extend(test.requests.iter().map(|request| request.locks.clone()));
-        let wait = test.wait;
-        let work = {
-            let mut planner = lock(&self.planner);
-            let races = planner.plan_to(depth, test).into_iter().map(Work::Race);
-            races.chain(planner.take_probes().into_iter().map(Work::Probe))
-        };
-        let added = self.update(|queue| queue.add(work, wait));
-        drop(self.wait_while(|queue| queue.blocks_test(&added, wait, self.workers)));
+    /// Plans the races of a test, and returns when the test may go on. `latest` has the table and
+    /// column names of the most recently read schema.
+    pub(super) fn add(&self, test: Test, latest: &Vocabulary) {
+        let locks = test.requests.iter().map(|request| request.locks.clone());
+        lock(&self.results).locks.extend(locks);
+        let waits = test.waits;
+        let forks = lock(&self.queue).count_test(&test);
+        let work = lock(&self.planner).add(test, latest);
+        let added = self.update(|queue| queue.add(work, forks, waits));
+        self.wait_while(|queue| queue.blocks_test(&added, Instant::now()))
+            .release_test(
+                &added,
+                || lock(&self.planner).pairs.release_fork(),
+                |at, work| lock(&self.results).cancel(at, work, Reason::OutOfTime),
+            );
+        self.changed.notify_all();
+    }
+
+    /// Searches races of a pull request again, and tries fixes for their findings.
+    pub(super) fn try_fixes(&self, races: &[Race]) {
+        self.update(|queue| queue.add_fixes(races));
+        self.drain();
+    }
+
+    /// Returns the results so far. `selection` has the requests of `notes` that were to be raced.
+    ///
+    /// # Errors
+    /// Fails if the tests could not be run, if an allowed or trusted service is a database server,
+    /// or if no race can run.
+    pub(super) fn results(&self, notes: &Notes, selection: &Selection) -> Result<Raced, Failure> {
+        // If an allowed service has turned out to be a database server, that error comes first,
+        // because it may be the cause of any other failure.
+        self.protection.check()?;
+        let mut results = lock(&self.results).clone();
+        let sources = std::mem::take(&mut results.sources);
+        let mut report = lock(&self.planner).report(&results.unraced);
+        results.complete(&mut report);
+        selection.complete(
+            notes,
+            self.stop_reason().as_ref(),
+            self.options,
+            &mut report,
+        );
+        let has_findings = report.races.iter().any(RaceReport::has_new_finding);
+        match lock(&self.queue).failure.take() {
+            // Ctrl-C signals the whole process group, and so also ends the database servers. The
+            // resulting failure must not discard the findings.
+            Some(failure) if !(supervise::is_interrupted() && has_findings) => Err(failure),
+            _ => Ok(Raced { report, sources }),
+        }
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = lock(&self.queue);
         let result = change(&mut queue);
         for (position, work) in queue.cancelled.drain(..) {
-            lock(&self.results).cancel(position, work);
+            lock(&self.results).cancel(position, work, Reason::Interrupted);
         }
-        let progress = queue.progress(self.workers, Instant::now());
-        self.observer.update(progress);
         self.changed.notify_all();
         result
     }
 
-    /// Ends the current run of the test suite, and waits until all of its races are over. Meanwhile
-    /// it reports the progress at intervals.
+    /// Runs all work that has been added, and waits until it is over.
     pub(super) fn drain(&self) {
-        self.update(|queue| queue.tests_left = 0);
+        self.update(|queue| queue.is_draining = true);
+        drop(self.wait_while(|queue| !queue.is_empty()));
+    }
+
+    /// Waits while `condition` holds, and meanwhile reports the progress at intervals.
+    fn wait_while(&self, condition: impl Fn(&Queue) -> bool) -> MutexGuard<'_, Queue> {
         let mut queue = lock(&self.queue);
-        loop {
-            let progress = queue.progress(self.workers, Instant::now());
-            if progress.done == progress.planned {
-                return;
-            }
-            self.observer.update(progress);
+        while condition(&queue) {
+            self.observer
+                .update(queue.progress(self.workers, Instant::now()));
             let woken = self.changed.wait_timeout(queue, PROGRESS_INTERVAL);
             queue = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
+        queue
     }
 
-    fn wait_while(&self, condition: impl FnMut(&mut Queue) -> bool) -> MutexGuard<'_, Queue> {
-        let queue = self.changed.wait_while(lock(&self.queue), condition);
-        queue.unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits for the next entry of the queue. Returns `None` if no work is left and none will be
-    /// added.
+    /// Waits for the next entry of the queue. Returns `None` once the queue is closed.
     fn next(&self) -> Option<(Work, Assignment)> {
-        let mut queue = self.wait_while(|queue| queue.blocks_worker());
-        self.changed.notify_all();
-        queue.start(Instant::now())
+        let mut queue = lock(&self.queue);
+        while !queue.is_closed {
+            if let Some(next) = queue.start(Instant::now()) {
+                return Some(next);
+            }
+            queue = self
+                .changed
+                .wait(queue)
+                .unwrap_or_else(PoisonError::into_inner);
+        }
+        None
     }
 
-    fn work(&self, options: &ScanOptions) {
-        let mut racer = Racer::new(options, &self.results, self.observer);
-        while let Some((work, assignment)) = self.next() {
-            match work {
-                Work::Race(spec) => self.race(&mut racer, spec, assignment),
-                Work::Probe(probe) => {
-                    let specs = probe::run(&mut racer, &probe, assignment);
-                    let specs = self.unless_failed(specs).unwrap_or_default();
-                    self.update(|queue| queue.end_probe(assignment, specs, Instant::now()));
+    fn work(&self) {
+        let mut racer = Racer::new(self.options, &self.results, self.observer);
+        while let Some((work, mut assignment)) = self.next() {
+            let prepared =
+                supervise::catch(|| self.prepare(&mut racer, work.spec(), &mut assignment));
+            let is_ready = self.unless_failed(prepared.flatten()) == Some(true);
+            // The work is dropped before the queue is updated, so that a waiting test finds its forks
+            // gone.
+            let found = match work {
+                Work::Race(spec) if is_ready => {
+                    self.race(&mut racer, spec, assignment);
+                    continue;
                 }
-            }
+                Work::Probe(probe) if is_ready => {
+                    self.unless_failed(probe::run(&mut racer, &probe, assignment))
+                }
+                unready => {
+                    lock(&self.planner).withdraw(&unready);
+                    None
+                }
+            };
+            self.update(|queue| {
+                queue.end_probe(assignment, found.unwrap_or_default(), Instant::now())
+            });
         }
     }
 
-    fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, mut assignment: Assignment) {
+    /// Starts the database server for a race or a probe. Returns false if the work needs new forks.
+    fn prepare(
+        &self,
+        racer: &mut Racer<'_>,
+        spec: &RaceSpec,
+        assignment: &mut Assignment,
+    ) -> Result<bool, Failure> {
+        if supervise::is_interrupted() || assignment.is_overdue(Instant::now()) {
+            return Ok(true);
+        }
+        let startup = racer.start_server(spec)?;
+        lock(&self.queue).excuse_startup(assignment, startup);
+        Ok(late_fork::are_usable(racer, spec, assignment.deadline))
+    }
+
+    fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, assignment: Assignment) {
         let report = if supervise::is_interrupted() {
             None
         } else if assignment.is_overdue(Instant::now()) {
             Some(spec.skipped(Reason::OutOfTime))
         } else {
-            let raced = supervise::catch(|| {
-                let startup = racer.start_server(&spec)?;
-                lock(&self.queue).excuse_startup(&mut assignment, startup);
-                racer.race(&spec, assignment)
-            });
+            let raced = supervise::catch(|| racer.race(&spec, assignment));
             self.unless_failed(raced.flatten())
         };
         let report = report.unwrap_or_else(|| spec.skipped(Reason::Interrupted));
-        lock(&self.results).add(assignment.position, &spec, report.clone());
+        if assignment.is_repeated() {
+            lock(&self.results).replace(assignment.position, &spec, report.clone());
+        } else {
+            lock(&self.results).add(assignment.position, &spec, report.clone());
+        }
         self.update(|queue| queue.end_race(assignment, spec, &report, Instant::now()));
     }
 
     /// Returns the value of `result`. If that is an error, or if an allowed service has turned out
     /// to be a database server, it ends the scan with that failure and returns `None`.
-    fn unless_failed<T>(&self, result: Result<T, Failure>) -> Option<T> {
+    pub(super) fn unless_failed<T>(&self, result: Result<T, Failure>) -> Option<T> {
         let fail = |failure| self.update(|queue| queue.fail(failure));
         self.protection.check().and(result).map_err(fail).ok()
     }

@@ -22,10 +22,10 @@ from typing import Any
 
 # `_fork` has to register its fork handler before the application can register any.
 from rowlock import RowlockError, _fork, _options  # noqa: F401
-from rowlock._scan import launch, passes, tracing
+from rowlock._scan import launch, reruns, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
-from rowlock._scan.recording import Recording
+from rowlock._scan.recording import Recording, resets_database
 from rowlock._scan.reports import RunnerReports
 
 _PROGRAM = "python -m rowlock.scan"
@@ -61,6 +61,8 @@ def _record_tests(
     run_suite = unittest.TestSuite.run
     positions = itertools.count()
     instances: dict[str, list[int]] = {}
+    # The names of the tests in the outermost suite.
+    names: list[str] = []
 
     # The suites and the tests that are running, from the outermost to the innermost.
     running: list[object] = []
@@ -85,6 +87,10 @@ def _record_tests(
         number = same.index(id(test)) + 1
         return f"{test.id()} #{number}" if number > 1 else str(test.id())
 
+    def describe(test: Any) -> dict[str, object]:
+        file = None if resets_database(type(test)) else type(test).__module__
+        return {"position": next(positions), "total": len(names), "shared_file": file, **origin}
+
     @functools.wraps(run_suite)
     def select_and_run(suite: Any, result: Any, *arguments: Any, **keywords: Any) -> Any:
         # Only the outermost suite is filtered. This one is nested in it, or is run by a test or a
@@ -96,12 +102,16 @@ def _record_tests(
             if recording.tests is not None:
                 suite._tests = [tests[name] for name in recording.tests or () if name in tests]
                 result.failfast = False
+            names[:] = map(name_of, _flatten(suite))
             # `unittest` frees each test once it has run, which these references would prevent.
             tests.clear()
         if reports:
             reports.suspend()
         with entering(suite):
             outcome = run_suite(suite, result, *arguments, **keywords)
+        with guard:
+            # The last test does not run if its class fails to set up.
+            recording.wait_for_races()
         if reports:
             with guard:
                 reports.watch()
@@ -126,9 +136,11 @@ def _record_tests(
             return outcome
         finally:
             with guard:
-                recording.end_test(has_passed, lambda: {"position": next(positions), **origin})
+                recording.end_test(has_passed, lambda: describe(test))
                 if recording.is_over:
                     result.stop()
+                elif names[-1:] == [name_of(test)]:
+                    recording.wait_for_races()
 
     unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
     unittest.TestSuite.run = select_and_run  # type: ignore[assignment,method-assign]
@@ -167,14 +179,14 @@ def _main() -> int:
     if sys.stdout.isatty() and not os.environ.get("NO_COLOR"):
         arguments.append("--color=always")
     recording = Recording(values.rowlock_atomic_requests, functools.partial(print, file=sys.stderr))
-    if later := passes.LaterPass.take():
+    if later := reruns.Rerun.take():
         recording.join(later.client)
         _record_tests(recording, words)
         own_status = _run(words)
         if (remarks := recording.finish()).has_tests or remarks.has_requests:
             later.end(remarks.problems)
         return own_status
-    invocation = passes.invocation(["-m", "rowlock.scan", *sys.argv[1:]], Path.cwd())
+    invocation = reruns.invocation(["-m", "rowlock.scan", *sys.argv[1:]], Path.cwd())
     reports = RunnerReports()
     command = Command(arguments, Path.cwd())
     try:

@@ -73,7 +73,7 @@ const SCAN_LAYERS: [&str; 9] = [
     "race",
     "suite",
     "workers",
-    "passes",
+    "runs",
     "pull_request",
 ];
 

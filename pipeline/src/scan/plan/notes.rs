@@ -1,8 +1,8 @@
-//! What each request of the test suite does in the database, as seen in the first run of the tests.
+//! Summarizes the requests of one run of the tests.
 //!
-//! That run only *notes* the statements of each request. It reads no rows and copies no process, so
-//! it takes little more time than the tests alone. The notes decide which tests run again in order
-//! to be raced, and in which order.
+//! The scan discards the rows and the fork of a request as soon as no race needs them. These notes
+//! remain, so that it can count the requests, compare them with those on the base of a pull request,
+//! and find them when a test runs again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,16 +30,13 @@ pub(crate) struct Analysis {
     pub(crate) usage: Usage,
 }
 
-/// What the first run of the tests has shown about one request that writes.
+/// The summary of one request that writes.
 #[derive(Debug)]
 pub(crate) struct Note {
     /// The request's method and route, such as `POST /orders/{id}/refund`.
     pub(crate) endpoint: String,
     pub(crate) is_call: bool,
     pub(crate) analysis: Arc<Analysis>,
-    /// Identifies the mocked time and the overridden settings of the test; see
-    /// [`Captured::environment`].
-    pub(crate) environment: String,
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
     /// Why the request cannot be raced, if that is known already.
@@ -53,21 +50,14 @@ pub(crate) struct NotedTest {
     /// The test's requests that write, apart from those whose routes the user has excluded from the
     /// scan.
     pub(crate) writers: Vec<Note>,
-    /// The tables that any of its requests reads or writes.
-    pub(crate) tables: BTreeSet<String>,
-    /// The [signatures](Analysis::signature) of the test's requests that are likely to be raced
-    /// against each other, in order. These are the requests that write or get an error status,
-    /// apart from `GET`, `HEAD` and `OPTIONS` requests and direct calls. The list is empty if the
-    /// test has fewer than two.
-    pub(crate) pairable: Vec<u64>,
+    shared_file: Option<String>,
     position: usize,
 }
 
-/// The result of a run of the tests that only notes the statements of each request, without reading
-/// any rows.
+/// The summary of one run of the tests.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    /// All tests that have run, in the order of the suite.
+    /// The tests in the order in which they have ended.
     pub(crate) tests: Vec<NotedTest>,
     /// In a scan of a pull request, the changed functions that any request has run, whether or not
     /// that request writes.
@@ -87,18 +77,18 @@ pub(crate) struct Notes {
 
 impl Notes {
     /// Adds a test and its requests. `latest` has the table and column names of the most recently
-    /// read schema, which are used for requests that were recorded without their own.
-    pub(crate) fn add(&mut self, test: &Test, latest: &Vocabulary, options: &ScanOptions) {
+    /// read schema, which are used for requests that were recorded without their own. Each request
+    /// that gets a note learns its identifier.
+    pub(crate) fn add(&mut self, test: &mut Test, latest: &Vocabulary, options: &ScanOptions) {
         let mut noted = NotedTest {
             origin: test.origin.clone(),
             has_passed: test.has_passed,
             writers: Vec::new(),
-            tables: BTreeSet::new(),
-            pairable: Vec::new(),
+            shared_file: test.shared_file.clone(),
             position: test.position,
         };
         self.counts.tests += usize::from(!test.requests.is_empty());
-        for request in &test.requests {
+        for request in &mut test.requests {
             let analysis = self.analyze(request, request.vocabulary().unwrap_or(latest));
             let writes = request.writes(&analysis.usage);
             let has_failed = !(100..400).contains(&request.status);
@@ -111,7 +101,6 @@ impl Notes {
                 self.counts.failed_writing += usize::from(has_failed && writes);
             }
             self.functions.extend(request.functions.iter().cloned());
-            noted.tables.extend(analysis.usage.touched.iter().cloned());
             if is_left_out(request, options) {
                 continue;
             }
@@ -123,28 +112,18 @@ impl Notes {
             {
                 self.failed_routes.insert(request.endpoint());
             }
-            if (writes || has_failed) && !request.is_page() && !request.is_call() {
-                noted.pairable.push(analysis.signature);
-            }
             if writes {
+                request.role.note = Some((self.tests.len(), noted.writers.len()));
                 noted.writers.push(Note {
                     endpoint: request.endpoint(),
                     is_call: request.is_call(),
                     analysis,
-                    environment: request.environment.clone(),
                     functions: request.functions.clone(),
                     obstacle: request.obstacle().cloned(),
                 });
             }
         }
-        if noted.pairable.len() < 2 {
-            noted.pairable.clear();
-        }
-        // Parallel workers deliver their tests in any order.
-        let at = self
-            .tests
-            .partition_point(|other| other.position <= noted.position);
-        self.tests.insert(at, noted);
+        self.tests.push(noted);
     }
 
     fn analyze(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Analysis> {
@@ -168,7 +147,7 @@ impl Notes {
         Arc::clone(self.known.entry(key).or_insert_with(examine))
     }
 
-    /// Returns the requests that write, in the order of the suite.
+    /// Returns the requests that write.
     pub(crate) fn writers(&self) -> impl Iterator<Item = (NoteId, &Note)> {
         self.tests.iter().enumerate().flat_map(|(test, noted)| {
             let writers = noted.writers.iter().enumerate();
@@ -218,13 +197,32 @@ impl Notes {
         }
     }
 
-    /// Returns the names of the tests with these indexes in `self.tests`.
-    pub(crate) fn names<'a, C: FromIterator<&'a str>>(
-        &'a self,
-        tests: impl IntoIterator<Item = usize>,
-    ) -> C {
-        let name = |test: usize| self.tests[test].origin.name.as_str();
-        tests.into_iter().map(name).collect()
+    pub(crate) fn name(&self, test: usize) -> &str {
+        &self.tests[test].origin.name
+    }
+
+    /// Returns the index of the test with this name.
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
+        self.tests.iter().rposition(|test| test.origin.name == name)
+    }
+
+    /// Returns the names of the `wanted` tests and of the earlier tests on which they may depend, in
+    /// the order of the suite.
+    pub(crate) fn with_predecessors(&self, wanted: &BTreeSet<usize>) -> Vec<&str> {
+        let mut tests = Vec::from_iter(self.tests.iter().enumerate());
+        // Parallel workers deliver their tests in any order.
+        tests.sort_by_key(|(_, test)| test.position);
+        let mut files = BTreeSet::new();
+        let mut names = Vec::new();
+        for (at, test) in tests.into_iter().rev() {
+            let file = test.shared_file.as_ref();
+            if wanted.contains(&at) || file.is_some_and(|file| files.contains(file)) {
+                files.extend(file);
+                names.push(self.name(at));
+            }
+        }
+        names.reverse();
+        names
     }
 
     /// Puts the numbers of tests, requests and calls into a report.

@@ -9,28 +9,17 @@ use std::sync::Arc;
 use rowlock_oracle::{KnownTurn, TurnPosition};
 use rowlock_program::shell_word;
 use rowlock_real::proxy::Swap;
-use rowlock_reports::scan::{Basis, Opponent, Race, RaceReport, ScanReport};
+use rowlock_reports::scan::{Basis, Opponent, Race, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::queue::Work;
 use super::values::carried;
-use crate::scan::options::ScanOptions;
+use crate::scan::options::{ScanOptions, hash};
 use crate::scan::request::capture::{Captured, NoteId, Origin, Test};
 use crate::scan::request::spec::{ProbeSpec, RaceSpec};
 use crate::scan::rows::shape::{Usage, Vocabulary, outline};
 use crate::shard::Shard;
 use pairs::Pairs;
-
-/// Which races of a test are planned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Depth {
-    /// Only the races of each request against a copy of itself, and the probes of the changed routes
-    /// of a pull request.
-    Copies,
-    /// The races of each request against a copy of itself, and those between different requests.
-    /// Also the preliminary runs (*probes*) that look for races just before a limit such as a
-    /// quota, or against a copy of a request with other values.
-    All,
-}
 
 /// Plans the races of one test after another. It remembers what it has planned, so that similar
 /// races run only once.
@@ -43,27 +32,12 @@ pub(crate) struct Planner<'a> {
     /// The requests whose race against a copy of themselves has been planned. Their tests may run
     /// once more for the other races, and this race must not be planned again then.
     copied: BTreeSet<NoteId>,
-    /// One entry for each group of similar requests that can be sent again: the key that they share
-    /// ([`identity`]), and whether they are direct calls of a function.
-    distinct: BTreeSet<(String, bool)>,
-    /// The requests for which a search for further races (a *probe*) has been planned. Each is a
-    /// hash of the key that it shares with similar requests (`identity`), the tables and columns
-    /// that it uses, and its test's settings.
-    probed: BTreeSet<u64>,
-    /// The planned searches for races just before a limit such as a quota or against a copy of a
-    /// request with other values, until `take_probes` returns them.
-    probes: Vec<ProbeSpec>,
-    /// The requests that write but cannot be sent again, keyed by their route and their statements.
-    /// They are grouped into similar requests only at the end, because that needs the names of
-    /// tables and columns, which only a later request may reveal.
-    unrepeatable: BTreeMap<(String, Vec<String>), (Origin, Arc<Captured>)>,
-    /// For each method and route, the table and column names of the database in which such a
-    /// request was last recorded.
-    vocabularies: BTreeMap<String, Arc<Vocabulary>>,
-    /// The table and column names of the database in which the last request to any route was
-    /// recorded.
-    last_vocabulary: Arc<Vocabulary>,
-    pairs: Pairs,
+    /// The [keys](Work::key) of the planned races against copies, and of the planned probes.
+    planned: BTreeSet<u64>,
+    /// The work that cannot run because a request lacks a usable fork, by its [key](Work::key), with
+    /// its writing requests. A later test may still supply similar requests that have forks.
+    missed: BTreeMap<u64, Vec<NoteId>>,
+    pub(crate) pairs: Pairs,
 }
 
 /// A recorded request that may take part in races, with the analysis of what it reads and writes.
@@ -176,12 +150,8 @@ impl<'a> Planner<'a> {
             options,
             only: None,
             copied: BTreeSet::new(),
-            distinct: BTreeSet::new(),
-            probed: BTreeSet::new(),
-            probes: Vec::new(),
-            unrepeatable: BTreeMap::new(),
-            vocabularies: BTreeMap::new(),
-            last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
+            planned: BTreeSet::new(),
+            missed: BTreeMap::new(),
             pairs: Pairs::new(options),
         }
     }
@@ -206,145 +176,151 @@ impl<'a> Planner<'a> {
         self.only.is_none_or(|only| only.iter().any(is_repeated))
     }
 
-    /// Returns the planner's part of the report: the numbers of distinct requests, a skipped race
-    /// for each request that could never be sent again, and remarks on the pairs that were not
+    /// Returns the planner's part of the report, which has the remarks on the pairs that were not
     /// raced. `unraced` has the pairs that were planned without knowing whether both requests can
     /// start from the same rows, and then had to be skipped, each with its reason.
     pub(crate) fn report(&self, unraced: &[(Race, String)]) -> ScanReport {
-        let mut distinct = self.distinct.clone();
-        let mut races = Vec::new();
-        for (test, request) in self.unrepeatable.values() {
-            let usage = Usage::of(&request.statements, self.vocabulary(request));
-            let identity = identity(request, &usage);
-            if let Err(reason) = &request.replay
-                && distinct.insert((identity.clone(), request.is_call()))
-                && owns(self.options.shard, &identity)
-            {
-                let race = race(test, &[request], Opponent::Copy, &identity);
-                races.push(RaceReport::skipped(race, reason.clone()));
-            }
-        }
-        let distinct_calls = distinct.iter().filter(|(_, is_call)| *is_call).count();
         ScanReport {
-            distinct: distinct.len() - distinct_calls,
-            distinct_calls,
             is_shard: self.options.shard.is_some(),
-            races,
             unraced_pairs: self.pairs.count_unraced(unraced),
             notes: self.pairs.notes(unraced),
             ..ScanReport::default()
         }
     }
 
-    /// Returns the races for the requests of a test, apart from those that are similar to a race
-    /// that was planned earlier. `depth` selects which types of race are planned.
-    pub(crate) fn plan_to(&mut self, depth: Depth, test: Test) -> Vec<RaceSpec> {
-        let origin = test.origin;
-        let mut specs = Vec::new();
+    /// Returns the races and probes for the requests of a test, apart from those that are similar to
+    /// earlier ones. `latest` has the table and column names for a request without its own.
+    pub(crate) fn add(&mut self, test: Test, latest: &Vocabulary) -> Vec<Work> {
+        let mut work = Vec::new();
+        if test
+            .requests
+            .iter()
+            .all(|request| request.role.rank.is_none())
+        {
+            return work;
+        }
         let mut values = Vec::new();
         for request in test.requests.into_iter().map(Arc::new) {
-            let candidate = self.examine(request);
-            let request = &candidate.request;
             let carried = carried(&request.input, &request.route).into_iter();
             values.extend(carried.filter(|value| !request.choices.contains(value)));
-            if is_left_out(request, self.options) {
+            if is_left_out(&request, self.options) || request.obstacle().is_some() {
                 continue;
             }
-            specs.extend(self.against_itself(&origin, &candidate, &values, depth));
-            if depth == Depth::All {
-                specs.extend(self.pairs.add(&origin, candidate));
+            let known = request.vocabulary().unwrap_or(latest);
+            let candidate = Candidate {
+                request: Arc::clone(&request),
+                usage: Usage::of(&request.statements, known),
+            };
+            if candidate.is_selected() {
+                work.extend(self.against_itself(&test.origin, &candidate, &values, known));
             }
+            for (key, requests) in self.pairs.missed(&candidate) {
+                self.missed.entry(key).or_insert(requests);
+            }
+            work.extend(
+                self.pairs
+                    .add(&test.origin, candidate)
+                    .into_iter()
+                    .map(Work::Race),
+            );
         }
         self.pairs.end_test();
-        specs.retain(|spec| self.admits(&spec.race, false));
-        specs
-    }
-
-    /// Returns the table and column names that the statements of a request most likely refer to.
-    /// This also works for a request whose own database could not be read.
-    fn vocabulary(&self, request: &Captured) -> &Vocabulary {
-        let vocabulary = self.vocabularies.get(&request.endpoint());
-        vocabulary.unwrap_or(&self.last_vocabulary)
-    }
-
-    fn examine(&mut self, request: Arc<Captured>) -> Candidate {
-        if let Ok(replay) = &request.replay {
-            self.last_vocabulary = Arc::clone(&replay.state.vocabulary);
-            let vocabulary = Arc::clone(&self.last_vocabulary);
-            self.vocabularies.insert(request.endpoint(), vocabulary);
+        work.retain(|work| self.admits(&work.spec().race, matches!(work, Work::Probe(_))));
+        for planned in &work {
+            self.missed.remove(&planned.key());
         }
-        let usage = Usage::of(&request.statements, self.vocabulary(&request));
-        Candidate { request, usage }
+        work
     }
 
-    /// Returns the race of a request against a copy of itself, unless the request is not selected
-    /// or a similar one has been raced. With `Depth::All`, it may also plan a search for races just
-    /// before a limit such as a quota or against a copy of a request with other values. `values`
-    /// are the values that the requests of the test have sent so far, some of which that search may
-    /// replace.
+    /// Returns the race of a request against a copy of itself, and its probe, unless a similar
+    /// request has had them. `values` are the values that the requests of the test have sent so far,
+    /// some of which the probe may replace.
     fn against_itself(
         &mut self,
         test: &Origin,
         candidate: &Candidate,
         values: &[String],
-        depth: Depth,
-    ) -> Option<RaceSpec> {
-        let Candidate { request, usage } = Some(candidate).filter(|c| c.is_selected())?;
-        let Ok(replay) = &request.replay else {
-            let key = (request.endpoint(), request.statements.clone());
-            let first = || (test.clone(), Arc::clone(request));
-            self.unrepeatable.entry(key).or_insert_with(first);
-            return None;
-        };
+        known: &Vocabulary,
+    ) -> Vec<Work> {
+        let Candidate { request, usage } = candidate;
+        let mut work = Vec::new();
         let identity = identity(request, usage);
-        let is_distinct = self.distinct.insert((identity.clone(), request.is_call()));
+        if !owns(self.options.shard, &identity) {
+            return work;
+        }
+        let race = race(test, &[request], Opponent::Copy, &identity);
+        // Often only one of the later tests configures a limit, and its request differs from the
+        // earlier ones only in a read or a setting. So these details count for a probe, although
+        // they are not part of the identity.
+        let outline = outline(request.statements.iter().map(String::as_str), known);
+        let key = hash(&(&identity, outline, &request.environment));
+        let probe_key = (!usage.written.is_empty()).then_some(key);
+        let Ok(replay) = &request.replay else {
+            for key in probe_key.into_iter().chain([race.identity]) {
+                if !self.planned.contains(&key) {
+                    self.missed
+                        .entry(key)
+                        .or_insert(Vec::from_iter(request.role.note));
+                }
+            }
+            return work;
+        };
         let was_raced = request
             .role
             .note
             .is_some_and(|id| self.copied.contains(&id));
-        let is_wanted = is_distinct || (self.options.is_thorough && !was_raced);
-        self.copied.extend(request.role.note.filter(|_| is_wanted));
-        let spec = owns(self.options.shard, &identity).then(|| RaceSpec {
-            race: race(test, &[request], Opponent::Copy, &identity),
+        let mut is_new = |key| self.planned.insert(key) || (self.options.is_thorough && !was_raced);
+        let spec = RaceSpec {
+            race,
             requests: vec![Arc::clone(request)],
             state: Arc::clone(&replay.state),
             known_turns: vec![candidate.first_turn(0)],
             later_rows: None,
             is_tentative: false,
             swap: Swap::default(),
-        })?;
-        let is_probed = depth == Depth::All || request.role.has_changed_route();
-        if !is_probed || !self.admits(&spec.race, true) {
-            return is_wanted.then_some(spec);
+        };
+        if is_new(spec.race.identity) {
+            self.copied.extend(request.role.note);
+            work.push(Work::Race(spec.clone()));
         }
-        // Often only one of the later tests configures a limit, and its request differs from the
-        // earlier ones only in a read or a setting. So these details count here, although they are
-        // not part of the identity.
-        let statements = request.statements.iter().map(String::as_str);
-        let outline = outline(statements, &replay.state.vocabulary);
-        let details = format!("{identity} {outline:?} {}", request.environment);
-        let is_new = self.probed.insert(xxh3_64(details.as_bytes())) || self.options.is_thorough;
-        if is_new && !usage.written.is_empty() {
-            self.probes.push(ProbeSpec {
-                spec: spec.clone(),
-                is_raced: is_wanted || was_raced,
+        if probe_key.is_some_and(is_new) {
+            let is_raced = was_raced || !work.is_empty();
+            work.push(Work::Probe(ProbeSpec {
+                spec,
+                key,
+                is_raced,
                 values: values.to_vec(),
-            });
+            }));
         }
-        is_wanted.then_some(spec)
+        work
     }
 
-    /// Returns the *probes* that have been planned since the last call. A probe searches for races
-    /// just before a limit such as a quota, or against a copy of a request with other values.
-    pub(crate) fn take_probes(&mut self) -> Vec<ProbeSpec> {
-        std::mem::take(&mut self.probes)
+    /// Takes back work for which a late fork has turned out to be unusable, so that it is planned
+    /// anew when its tests run again.
+    pub(crate) fn withdraw(&mut self, work: &Work) {
+        self.planned.remove(&work.key());
+        self.pairs.withdraw(&work.spec().race);
+        let requests = work
+            .spec()
+            .requests
+            .iter()
+            .filter_map(|request| request.role.note);
+        self.missed.entry(work.key()).or_insert(requests.collect());
+    }
+
+    /// Returns the requests whose tests must run again, because some work lacks a usable fork.
+    pub(crate) fn take_missed(&mut self) -> Vec<NoteId> {
+        std::mem::take(&mut self.missed)
+            .into_values()
+            .flatten()
+            .collect()
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::scan::request::capture::{Handler, Impact, PausedFork, Replay, Role, Wait};
+    use crate::scan::request::capture::{Handler, Impact, Rank, Replay, Role};
     use crate::scan::rows::state::tests::state;
 
     pub(crate) const BUY: &str = "UPDATE seat SET owner = 1";
@@ -359,7 +335,7 @@ pub(crate) mod tests {
             if sql != LOOK {
                 rows += "INSERT INTO note (owner) VALUES (1);\n";
             }
-            let handler = Handler::Fork(PausedFork { socket: "".into() }.into());
+            let handler = Handler::Fork(Arc::default());
             Captured {
                 outside_transaction: Vec::new(),
                 was_denied: false,
@@ -378,7 +354,7 @@ pub(crate) mod tests {
                 clock_and_caches: String::new(),
                 functions: BTreeSet::new(),
                 role: Role {
-                    rank: Some(0),
+                    rank: Some(Rank::default()),
                     ..Role::default()
                 },
                 replay: Ok(Replay { state, handler }),
@@ -388,14 +364,18 @@ pub(crate) mod tests {
             origin: Origin::default(),
             position: 0,
             has_passed: true,
-            wait: Wait::Never,
+            total: 1,
+            shared_file: None,
+            waits: false,
             requests: requests.iter().map(captured).collect(),
         }
     }
 
     impl Planner<'_> {
         pub(crate) fn plan(&mut self, test: Test) -> Vec<RaceSpec> {
-            self.plan_to(Depth::All, test)
+            let work = self.add(test, &state("").vocabulary);
+            let races = work.iter().filter(|work| matches!(work, Work::Race(_)));
+            races.map(|work| work.spec().clone()).collect()
         }
     }
 
@@ -437,7 +417,6 @@ pub(crate) mod tests {
         ];
         assert_eq!(plan(&mut planner, test(&requests)), expected);
         assert_eq!(plan(&mut planner, test(&requests)), [""; 0]);
-        assert_eq!(planner.report(&[]).distinct, 2);
     }
 
     #[test]
@@ -626,13 +605,10 @@ pub(crate) mod tests {
         let options = ScanOptions::default();
         for (method, noun) in [("POST", "request"), ("call", "direct call")] {
             let mut planner = Planner::new(&options);
-            for number in 0..=pairs::KEPT_MAX {
-                planner.plan(test(&[(
-                    method,
-                    &format!("/{number}"),
-                    "INSERT INTO note VALUES (1)",
-                )]));
-            }
+            let races = planner.plan(test(&[(method, "/a", BUY)]));
+            assert!(!planner.pairs.release_fork(), "a race still needs the fork");
+            drop(races);
+            assert!(planner.pairs.release_fork());
             let notes = planner.report(&[]).notes.concat();
             assert!(
                 notes.contains(&format!("later tests: 1 {noun},")),
@@ -653,9 +629,11 @@ pub(crate) mod tests {
             ("SELECT * FROM seat WHERE owner = 2", 3),
             ("SELECT * FROM seat WHERE owner = 2 FOR UPDATE", 4),
         ];
+        let mut copies = 0;
         for (read, distinct) in reads {
-            planner.plan(test(&[("POST", "/buy", &format!("{read}; {BUY}"))]));
-            assert_eq!(planner.report(&[]).distinct, distinct, "{read}");
+            let races = planner.plan(test(&[("POST", "/buy", &format!("{read}; {BUY}"))]));
+            copies += races.iter().filter(|spec| !spec.is_pair()).count();
+            assert_eq!(copies, distinct, "{read}");
         }
     }
 
@@ -682,23 +660,41 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn requests_that_cannot_be_sent_again_are_told_apart_by_their_writes() {
+    fn a_missing_fork_needs_its_test_again_unless_another_test_supplies_one() {
+        let options = ScanOptions::default();
+        let mut complete = test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]);
+        complete.requests[0].role.rank = None;
+        complete.requests[1].role.note = Some((0, 1));
+        // The first request is only a partner in a pair.
+        for at in [0, 1] {
+            let mut lacking = complete.clone();
+            lacking.requests[at].replay = Err(rowlock_reports::scan::Reason::NotSentAgain);
+            for (tests, is_missed) in [
+                ([&lacking, &lacking], true),
+                ([&lacking, &complete], false),
+                ([&complete, &lacking], false),
+            ] {
+                let mut planner = Planner::new(&options);
+                for test in tests {
+                    planner.plan(test.clone());
+                }
+                assert_eq!(planner.take_missed().contains(&(0, 1)), is_missed);
+            }
+        }
+    }
+
+    #[test]
+    fn only_withdrawn_work_is_planned_again() {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);
-        let mut skipped = test(&[
-            ("POST", "/graphql", BUY),
-            ("POST", "/graphql", "UPDATE note SET owner = 1"),
-            ("POST", "/graphql", "UPDATE note SET owner = 2"),
-            ("POST", "/graphql", "UPDATE other SET owner = 1"),
-        ]);
-        for request in &mut skipped.requests {
-            request.replay = Err("it hangs".to_owned().into());
+        let test = test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]);
+        let known = &state("").vocabulary;
+        for work in planner.add(test.clone(), known) {
+            planner.withdraw(&work);
+            planner.pairs.forget_tests(&[""].into());
+            let again = planner.add(test.clone(), known);
+            assert_eq!(Vec::from_iter(again.iter().map(Work::key)), [work.key()]);
         }
-        planner.plan(skipped);
-        let counts = |report: ScanReport| (report.races.len(), report.distinct);
-        assert_eq!(counts(planner.report(&[])), (3, 3));
-        planner.plan(test(&[("POST", "/graphql", BUY)]));
-        assert_eq!(counts(planner.report(&[])), (2, 3));
     }
 
     #[test]

@@ -1,49 +1,29 @@
 //! Decides which race or probe runs next, and how much of the time budget it gets. A *probe* is a
 //! search for further races of a request, at a limit such as a quota or with other values.
 //!
+//! Work waits until the last test has ended, so that the most useful races run first, and none
+//! competes with the tests for the CPU. It runs earlier only if its test [waits](Test::waits) for it,
+//! or if there are too many forks.
+//!
 //! The queue is plain data, and never reads the clock. Its threads are in
 //! [`workers`](crate::scan::workers).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use rowlock_reports::scan::{Coverage, RaceReport, Reason};
+use rowlock_reports::scan::{Coverage, Race, RaceReport, Reason};
 
 use crate::run::Failure;
-use crate::scan::options::ScanProgress;
-use crate::scan::request::capture::Wait;
+use crate::scan::options::{ScanOptions, ScanProgress};
+use crate::scan::request::capture::{PausedFork, Rank, Test};
 use crate::scan::request::spec::{ProbeSpec, RaceSpec};
 
-/// Under a time budget, a race first gets a brief search, and then waits in the queue for its full
-/// search. A waiting race may keep a paused test process alive. Once this many races are waiting,
-/// further races with such a process get no full search, in order to limit memory.
-const MAX_RESUMED: usize = 200;
-
-/// Limits the share of the time budget for *probes* that cannot be postponed. A probe is a search
-/// for further races, such as one just before a quota is used up. Probes normally run last, but
-/// some tests must finish their races before their teardown. Under [`Order::CopiesFirst`], the
-/// probes of such tests may run only until the time budget divided by this number is spent, which
-/// leaves time for the other tests.
-const EARLY_PROBES_DIVISOR: u32 = 4;
-
-/// The order in which the races and probes from one run of the tests are executed. A *probe* is a
-/// search for further races, just before a limit such as a quota or against a copy of a request
-/// with other values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Order {
-    /// All work runs in the order of planning, so no request has to wait for long.
-    #[default]
-    AsPlanned,
-    /// The race of each request against a copy of itself runs first. All other work waits until the
-    /// current run of the tests has no tests left.
-    ///
-    /// Under a time budget the races against copies begin with a
-    /// [brief](Assignment::is_brief) search, and their full searches are postponed too. This
-    /// repeats some runs, but finds more if the budget is too short for all races.
-    CopiesFirst,
-}
+/// The maximum number of paused test processes at the start of a test. With those of that test and
+/// of the running races, a scan then has about 100, each of which needs tens of megabytes.
+pub(crate) const FORKS_MAX: usize = 80;
 
 /// Identifies an entry of the queue, in the order of planning. A planned race or probe has 0 as its
 /// second number. A probe searches for further races, and those that the probe at `(7, 0)` finds
@@ -57,6 +37,21 @@ pub(crate) enum Work {
     Probe(ProbeSpec),
 }
 
+impl Work {
+    pub(crate) fn spec(&self) -> &RaceSpec {
+        let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = self;
+        spec
+    }
+
+    /// Returns a hash that is equal for similar work.
+    pub(crate) fn key(&self) -> u64 {
+        match self {
+            Work::Race(spec) => spec.race.identity,
+            Work::Probe(probe) => probe.key,
+        }
+    }
+}
+
 /// The priority of an entry of the queue. Earlier variants run first, and entries of equal priority
 /// run in the order of their positions.
 ///
@@ -67,11 +62,9 @@ pub(crate) enum Work {
 enum Priority {
     /// The race of a pull request's changed route against a copy of itself, its probe, and the races
     /// that the probe finds. A race in a new quota shows only just before that quota is used up.
-    /// This work starts while the tests are still running, and may use the whole time budget.
     ChangedRoute,
-    /// Work that may start while the tests are still running. It is ordered by the
-    /// [rank](crate::scan::request::capture::Role::rank) of its request, where 0 is the most useful.
-    Urgent(usize),
+    /// The first search of a request against a copy of itself.
+    Copy(Rank),
     /// A slow race that was stopped during its brief first search, so that other races could have
     /// theirs. That search is repeated.
     Yielded(u32),
@@ -79,13 +72,12 @@ enum Priority {
     /// because finding a fix for that error is worth more than trying further orders of other
     /// races.
     Fixes(Reverse<u32>),
+    /// In a pull request, another search of a race that has a finding. It has no deadline.
+    Repeated,
     /// The full search of a request against a copy of itself, after a brief first search without a
     /// new error.
     Resumed(u32),
-    /// The full search of a race between two different requests, after a brief first search without
-    /// a new error.
-    ResumedPair(Reverse<u32>),
-    /// The first search of a race between two different requests of one test.
+    /// A race between two different requests of one test.
     Pair,
     /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain): it has a direct call of
     /// a function, requests from two tests, a copy of a request with other values, or initial rows
@@ -99,10 +91,7 @@ impl Priority {
     /// Returns whether this is the priority of a race that has had its brief first search, and is
     /// waiting for its full search.
     fn is_resumed(self) -> bool {
-        matches!(
-            self,
-            Priority::Fixes(_) | Priority::Resumed(_) | Priority::ResumedPair(_)
-        )
+        matches!(self, Priority::Fixes(_) | Priority::Resumed(_))
     }
 }
 
@@ -113,8 +102,9 @@ pub(crate) struct Assignment {
     pub(crate) position: Position,
     priority: Priority,
     start: Instant,
-    /// Whether a race stops after the few orders that expose most races, and tries no fixes.
+    /// Whether a race stops after the few orders that expose most races.
     pub(crate) is_brief: bool,
+    pub(crate) tries_fixes: bool,
     /// The time at which the work must stop, if the scan has a budget.
     pub(crate) deadline: Option<Instant>,
     /// The time at which a race stops and is queued again, so that other requests get their first
@@ -123,6 +113,11 @@ pub(crate) struct Assignment {
 }
 
 impl Assignment {
+    /// Returns whether the race has had a search with a finding, whose result this one may replace.
+    pub(crate) fn is_repeated(&self) -> bool {
+        self.priority == Priority::Repeated
+    }
+
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|end| end <= now)
     }
@@ -137,6 +132,16 @@ pub(crate) struct Queue {
     /// The entries that will not run because a fatal error has ended the scan. The caller takes
     /// them from here, and reports the races among them as skipped.
     pub(crate) cancelled: Vec<(Position, Work)>,
+    /// The positions of the work for which some test is waiting.
+    awaited: Vec<Range<Position>>,
+    forks: Vec<Weak<PausedFork>>,
+    /// Whether this is the scan of a pull request. Such a scan does not pass once any race has run
+    /// out of time, so it neither rations its budget nor begins with brief searches.
+    is_pull_request: bool,
+    /// In a pull request, the races that have shown an error. They keep their forks, so that fixes
+    /// can be tried if the error turns out to be new.
+    unfixed: BTreeMap<Position, RaceSpec>,
+    tries_fixes: bool,
     /// The total number of entries that have been added, including those that have ended.
     planned: usize,
     /// The number of times that a worker has finished a race or a probe. A race with a brief and a
@@ -153,48 +158,57 @@ pub(crate) struct Queue {
     /// The longest time that a worker has taken to start its database server. This time has been
     /// added to `budget`, so that starting servers does not use it up.
     startup: Duration,
-    /// The order in which the work from the current run of the tests is executed.
-    pub(crate) order: Order,
-    /// The number of tests whose work the current run of the test suite has yet to add.
-    pub(crate) tests_left: usize,
-    /// Whether the last run of the tests has ended, so that no further test will add work.
+    /// The number of tests that have ended.
+    tests_done: usize,
+    /// The number of tests that are still to come in the user's run of the suite.
+    tests_left: usize,
+    /// Whether the last test of the current run has ended, so that all work may start.
+    pub(crate) is_draining: bool,
+    /// Whether all work has ended and none will be added, so that the workers can exit.
     pub(crate) is_closed: bool,
     /// The first error that has ended the scan.
     pub(crate) failure: Option<Failure>,
 }
 
 impl Queue {
-    pub(crate) fn new(budget: Option<Duration>) -> Queue {
+    pub(crate) fn new(options: &ScanOptions) -> Queue {
         Queue {
-            budget,
+            budget: options.budget(),
+            is_pull_request: options.since.is_some(),
+            tries_fixes: options.since.is_none(),
             ..Queue::default()
         }
     }
 
-    /// Adds the races and probes of a test. Returns the range of their positions, which also covers
-    /// any races that those probes will add.
-    pub(crate) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
-        let first = (self.planned, 0);
-        self.tests_left = self.tests_left.saturating_sub(1);
-        let mut all = Vec::from_iter(all.map(|work| (Queue::priority(&work), work)));
-        if wait == Wait::ForEnd {
-            all.sort_by_key(|(priority, _)| *priority);
-        }
-        let is_urgent = self.order == Order::AsPlanned || wait == Wait::ForEnd;
-        for (usual, work) in all {
-            let priority = if is_urgent {
-                usual.min(Priority::Urgent(0))
-            } else {
-                usual
-            };
-            self.insert(priority, (self.planned, 0), work);
-            self.planned += 1;
-        }
-        first..(self.planned, 0)
+    /// Counts a test that has ended, and returns its forks for [`add`](Self::add).
+    pub(crate) fn count_test(&mut self, test: &Test) -> Vec<Weak<PausedFork>> {
+        self.tests_done += 1;
+        self.tests_left = test.total.saturating_sub(self.tests_done);
+        let forks = test.requests.iter().filter_map(|request| request.fork());
+        forks.map(Arc::downgrade).collect()
     }
 
-    /// Returns the priority that new work gets if it may be postponed until later tests have added
-    /// theirs.
+    /// Adds the work and the forks of a test. Returns the positions of the work, which also cover
+    /// any races that its probes will add. If the test `waits`, that work may start until the test
+    /// is [released](Self::release_test).
+    pub(crate) fn add(
+        &mut self,
+        all: Vec<Work>,
+        forks: Vec<Weak<PausedFork>>,
+        waits: bool,
+    ) -> Range<Position> {
+        self.forks.extend(forks);
+        self.forks.retain(|fork| fork.strong_count() > 0);
+        let first = (self.planned, 0);
+        for work in all {
+            self.insert(Queue::priority(&work), (self.planned, 0), work);
+            self.planned += 1;
+        }
+        let added = first..(self.planned, 0);
+        self.awaited.extend(waits.then(|| added.clone()));
+        added
+    }
+
     fn priority(work: &Work) -> Priority {
         match work {
             Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })
@@ -205,7 +219,7 @@ impl Queue {
             Work::Probe(_) => Priority::Probe,
             Work::Race(spec) if !spec.race.basis.is_plain() => Priority::Extra,
             Work::Race(spec) if spec.is_pair() => Priority::Pair,
-            Work::Race(spec) => Priority::Urgent(spec.requests[0].role.rank.unwrap_or_default()),
+            Work::Race(spec) => Priority::Copy(spec.requests[0].role.rank.unwrap_or_default()),
         }
     }
 
@@ -221,32 +235,68 @@ impl Queue {
         self.waiting.keys().filter(|key| is_counted(key.0)).count()
     }
 
-    fn urgent(&self) -> impl Iterator<Item = (Position, &Work)> {
-        let urgent = self
-            .waiting
-            .range(..(Priority::Urgent(usize::MAX), (self.planned, 0)));
-        urgent.map(|((_, position), work)| (*position, work))
+    /// Returns whether more than [`FORKS_MAX`] forks are alive.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.forks
+            .iter()
+            .filter(|fork| fork.strong_count() > 0)
+            .count()
+            > FORKS_MAX
     }
 
-    /// Returns whether the test suite must still wait before it continues after a test. `added` has
-    /// the positions of that test's work, and `wait` says what the suite is waiting for.
-    pub(crate) fn blocks_test(&self, added: &Range<Position>, wait: Wait, workers: usize) -> bool {
-        let urgent = self.urgent().map(|(position, _)| position);
-        let running = self.running.iter().copied();
-        match wait {
-            Wait::ForEnd => urgent.chain(running).any(|at| added.contains(&at)),
-            Wait::ForStart => urgent.count() > workers,
-            Wait::Never => false,
+    /// Returns the waiting entries that may start now, the most useful first.
+    ///
+    /// While tests are left, work gets only the share of the budget that corresponds to the finished
+    /// tests. Otherwise the pairs of the first tests could leave no time for the last routes.
+    fn ready(&self, now: Instant) -> impl Iterator<Item = (Priority, Position)> {
+        let tests = (self.tests_done + self.tests_left).max(1);
+        let share = self
+            .budget
+            .filter(|_| !self.is_pull_request)
+            .map(|all| all / tests as u32 * self.tests_done as u32);
+        let has_time = share.is_none_or(|share| self.spent(now) < share);
+        let is_crowded = self.is_crowded();
+        self.waiting.keys().copied().filter(move |(_, at)| {
+            let is_needed = is_crowded || self.awaited.iter().any(|range| range.contains(at));
+            self.is_draining || (has_time && is_needed)
+        })
+    }
+
+    /// Returns whether the test whose work has the positions `added` must still wait, either for that
+    /// work or for a fork to become free.
+    pub(crate) fn blocks_test(&self, added: &Range<Position>, now: Instant) -> bool {
+        let is_crowded = self.is_crowded();
+        let waits = self.awaited.contains(added);
+        let ready = self.ready(now).map(|(_, at)| at);
+        ready
+            .chain(self.running.iter().copied())
+            .any(|at| is_crowded || (waits && added.contains(&at)))
+    }
+
+    /// Notes that the test whose work has the positions `added` continues. If there are too many
+    /// forks although no work can run, it frees the least useful: first those that were kept for
+    /// fixes, then those that `release_kept` gives up, and then those of the last waiting work, which
+    /// it passes to `cancel`.
+    pub(crate) fn release_test(
+        &mut self,
+        added: &Range<Position>,
+        mut release_kept: impl FnMut() -> bool,
+        mut cancel: impl FnMut(Position, Work),
+    ) {
+        self.awaited.retain(|range| range != added);
+        while self.is_crowded() {
+            if self.unfixed.pop_last().is_none() && !release_kept() {
+                let Some(((_, at), work)) = self.waiting.pop_last() else {
+                    return;
+                };
+                cancel(at, work);
+            }
         }
     }
 
-    /// Returns whether an idle worker must wait before it calls [`start`](Self::start).
-    pub(crate) fn blocks_worker(&self) -> bool {
-        if self.waiting.is_empty() {
-            !self.is_closed || !self.running.is_empty()
-        } else {
-            self.tests_left > 0 && self.urgent().next().is_none()
-        }
+    /// Returns whether no work is waiting or running.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.running.is_empty()
     }
 
     fn spent(&self, now: Instant) -> Duration {
@@ -257,26 +307,24 @@ impl Queue {
         Some(self.budget?.saturating_sub(self.spent(now)))
     }
 
-    /// Takes the work with the highest priority, if any is left.
+    /// Takes the work with the highest priority, if any may start.
     pub(crate) fn start(&mut self, now: Instant) -> Option<(Work, Assignment)> {
-        let ((priority, position), work) = self.waiting.pop_first()?;
+        let (priority, position) = self.ready(now).next()?;
+        let work = self.waiting.remove(&(priority, position))?;
         self.running.insert(position);
         self.busy_since.get_or_insert(now);
-        let budget = self.budget.map(|all| match (&work, priority) {
-            (Work::Probe(_), Priority::Urgent(_)) if self.order == Order::CopiesFirst => {
-                all / EARLY_PROBES_DIVISOR
-            }
-            _ => all,
-        });
-        let left = budget.map(|budget| budget.saturating_sub(self.spent(now)));
-        let is_awaited = self.urgent().any(|(_, work)| matches!(work, Work::Race(_)));
-        let is_first_search = matches!(priority, Priority::Urgent(_) | Priority::Yielded(_));
-        let is_brief = self.order == Order::CopiesFirst && left.is_some() && is_first_search;
+        let left = self
+            .budget_left(now)
+            .filter(|_| priority != Priority::Repeated);
+        let is_awaited = self.count(|other| matches!(other, Priority::Copy(_))) > 0;
+        let is_first_search = matches!(priority, Priority::Copy(_) | Priority::Yielded(_));
+        let is_brief = left.is_some() && is_first_search && !self.is_pull_request;
         let assignment = Assignment {
             position,
             priority,
             start: now,
             is_brief,
+            tries_fixes: self.tries_fixes && !is_brief,
             deadline: left.map(|left| now + left),
             // A race may use half of the remaining budget, and not just an equal share. Most races
             // take far less than their share, and the first one needs extra time to create the
@@ -329,6 +377,16 @@ impl Queue {
         now: Instant,
     ) {
         self.end(ended, now);
+        if self.is_pull_request && report.has_new_finding() {
+            // A search keeps only the most significant symptom of each cause. One that was cut short
+            // may therefore report another symptom of an old race than the search on the base does.
+            if report.coverage == Coverage::CutShort(Reason::OutOfTime) {
+                self.insert(Priority::Repeated, ended.position, Work::Race(spec));
+            } else {
+                self.unfixed.insert(ended.position, spec);
+            }
+            return;
+        }
         let could_yield = ended.slice_end.is_some() && !ended.is_overdue(now);
         let priority = match report.coverage {
             Coverage::Complete | Coverage::Skipped(_) => return,
@@ -336,14 +394,24 @@ impl Queue {
                 Priority::Yielded(self.finished)
             }
             _ if report.has_new_finding() => Priority::Fixes(Reverse(self.finished)),
-            _ if spec.is_pair() => Priority::ResumedPair(Reverse(self.finished)),
             _ => Priority::Resumed(self.finished),
         };
-        let has_room = !spec.holds_process()
-            || !priority.is_resumed()
-            || self.count(Priority::is_resumed) < MAX_RESUMED;
-        if ended.is_brief && has_room {
+        if ended.is_brief {
             self.insert(priority, ended.position, Work::Race(spec));
+        }
+    }
+
+    /// Queues those of `races` again that still have their forks, this time with the search for
+    /// fixes.
+    pub(crate) fn add_fixes(&mut self, races: &[Race]) {
+        self.tries_fixes = true;
+        for (position, spec) in std::mem::take(&mut self.unfixed) {
+            // A report may name other initial rows than the plan, so the races need not be equal.
+            let is_same =
+                |race: &Race| race.identity == spec.race.identity && race.test == spec.race.test;
+            if races.iter().any(is_same) {
+                self.insert(Priority::Repeated, position, Work::Race(spec));
+            }
         }
     }
 
@@ -363,8 +431,8 @@ impl Queue {
             done: self.planned - left,
             begun: self.count(Priority::is_resumed),
             planned: self.planned,
-            tests_left: self.tests_left,
-            estimate: estimate.filter(|_| self.tests_left == 0),
+            tests_left: if self.is_draining { 0 } else { self.tests_left },
+            estimate: estimate.filter(|_| self.is_draining),
             budget_left: self.budget_left(now),
         }
     }

@@ -1,297 +1,274 @@
-//! Chooses from the [notes](super::notes) the requests to race, their order, and the tests that run
-//! again.
+//! Chooses the requests to race, and ranks them. The rank of a request depends only on earlier
+//! requests, so it is known as soon as its test has ended.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_reports::scan::{Opponent, RaceReport, Reason};
+use rowlock_reports::scan::{Opponent, RaceReport, Reason, ScanReport};
 
 use super::notes::{Note, Notes};
-use super::planner::{describe_race, is_left_out, owns};
+use super::planner::{describe_race, owns};
 use crate::scan::options::ScanOptions;
-use crate::scan::request::capture::{Impact, NoteId, Role, Test};
-use crate::scan::rows::shape::{Usage, Vocabulary};
+use crate::scan::request::capture::{Impact, NoteId, Rank, Role, Test};
 
 /// A group of selected requests that have the same route and similar statements. Normally only one
 /// of them is raced against itself.
 #[derive(Debug)]
 struct Group {
-    /// Distinguishes this group from others with the same route and statements; see
-    /// [`Role::variant`].
-    variant: String,
-    /// The requests of the group in the order of the suite, except that those which cannot be raced
-    /// come last.
+    rank: Rank,
     members: Vec<NoteId>,
-    impact: Option<Impact>,
 }
 
 /// The requests that a scan has selected for racing, in groups of similar ones. The other requests
 /// of their tests take part only in races against a selected request.
-#[derive(Debug)]
-pub(crate) struct Selection<'a> {
-    pub(crate) notes: &'a Notes,
-    /// The most useful group comes first. The position of a group is its *rank*.
-    groups: Vec<Group>,
-    ranks: BTreeMap<NoteId, usize>,
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    /// The groups, by their [identity](super::planner::identity).
+    groups: BTreeMap<String, Group>,
+    roles: BTreeMap<NoteId, Role>,
+    function_rounds: Rounds<String>,
+    table_rounds: Rounds<(String, &'static str)>,
+    /// For each changed function, the request whose route counts as the changed one.
+    users: BTreeMap<String, NoteId>,
+    /// The routes whose statements or tables are different on the base commit.
+    differing: BTreeSet<String>,
+    /// The requests that their tests have to send again, each with the reason that is reported if
+    /// the request remains here.
+    pending: BTreeMap<NoteId, Reason>,
+    /// The indexes of the tests that have yet to run again for those requests.
+    due: BTreeSet<usize>,
 }
 
-impl<'a> Selection<'a> {
-    /// Selects the requests for which `choose` returns a string, and ranks them. Similar requests
-    /// form one group unless their strings differ (see [`Role::variant`]).
-    ///
-    /// Most harmful races read a table and then write it, so such requests come first. They are
-    /// ordered round-robin by table and kind of write, because ten routes that update one table
-    /// often share one race. In a pull request, they are likewise ordered round-robin by the
-    /// changed functions that they run, so that a helper which every request runs does not use up
-    /// the time for the other functions.
-    pub(crate) fn new(
-        notes: &'a Notes,
-        choose: impl Fn(NoteId, &Note) -> Option<String>,
-    ) -> Selection<'a> {
-        let mut alike: BTreeMap<_, Vec<NoteId>> = BTreeMap::new();
+/// Counts how often each key has had its turn.
+#[derive(Debug, Default)]
+struct Rounds<K>(BTreeMap<K, usize>);
+
+impl<K: Clone + Ord> Rounds<K> {
+    /// Returns the round of the next item, which has these keys. The first item of each key is in
+    /// round 0. An item with several keys is in the earliest of their rounds, and one without keys
+    /// comes last.
+    fn take(&mut self, keys: &BTreeSet<K>) -> usize {
+        let mut round = usize::MAX;
+        for key in keys {
+            let turns = self.0.entry(key.clone()).or_default();
+            round = round.min(*turns);
+            *turns += 1;
+        }
+        round
+    }
+}
+
+impl Selection {
+    /// Selects the noted requests for which `choose` returns a [variant](Role::variant). Their tests
+    /// have to run again.
+    pub(crate) fn of(notes: &Notes, choose: impl Fn(NoteId, &Note) -> Option<String>) -> Selection {
+        let mut selection = Selection::default();
         for (id, note) in notes.writers() {
             if let Some(variant) = choose(id, note) {
-                alike
-                    .entry((&note.analysis.identity, variant))
-                    .or_default()
-                    .push(id);
+                selection.select(id, note, variant, None);
+                selection.want_again(notes, id);
             }
         }
-        let mut groups = Vec::new();
-        for ((_, variant), mut members) in alike {
-            members.sort_by_key(|id| notes.get(*id).obstacle.is_some());
-            groups.push(Group {
-                variant,
-                members,
-                impact: None,
-            });
-        }
-        let first = |group: &Group| notes.get(group.members[0]);
-        // Direct calls come after HTTP requests, because many only prepare a test, or are a part of
-        // some request.
-        groups.sort_by_key(|group| (first(group).is_call, group.members[0]));
-        let groups = in_rounds(groups, |group| &first(group).analysis.checked_writes);
-        let groups = in_rounds(groups, |group| &first(group).functions);
-        Selection::ranked(notes, groups)
+        selection
     }
 
-    fn ranked(notes: &'a Notes, groups: Vec<Group>) -> Selection<'a> {
-        let mut ranks = BTreeMap::new();
-        for (rank, group) in groups.iter().enumerate() {
-            ranks.extend(group.members.iter().map(|id| (*id, rank)));
-        }
-        Selection {
-            notes,
-            groups,
-            ranks,
+    /// Selects among the requests of a test that has just been added to `notes`, and sets their
+    /// roles. A full scan selects all requests that write, and that of a pull request only those
+    /// that run a changed function.
+    pub(crate) fn add(&mut self, notes: &Notes, test: &mut Test, options: &ScanOptions) {
+        for request in &mut test.requests {
+            let Some(id) = request.role.note else {
+                continue;
+            };
+            let note = notes.get(id);
+            if options.since.is_none() {
+                self.select(id, note, String::new(), None);
+            } else if !note.functions.is_empty() {
+                let impact = self.add_user(notes, id);
+                self.select(id, note, format!("{:?}", note.functions), Some(impact));
+            }
+            request.role = self.role(id);
         }
     }
 
-    /// Selects the requests that a pull request affects: those that run a changed function, and the
-    /// `differing` ones, whose statements or tables are different on the base commit. The requests
-    /// to the [changed routes](Self::changed_routes) rank first.
-    pub(crate) fn affected(notes: &'a Notes, differing: &BTreeSet<NoteId>) -> Selection<'a> {
-        let Selection { mut groups, .. } = Selection::new(notes, |id, note| {
-            let is_affected = !note.functions.is_empty() || differing.contains(&id);
-            is_affected.then(|| format!("{:?}", note.functions))
-        });
-        let first = |group: &Group| notes.get(group.members[0]);
-        let mut changed = BTreeSet::from_iter(differing.iter().map(|id| &notes.get(*id).endpoint));
-        for function in &notes.functions {
-            let users = groups
-                .iter()
-                .map(first)
-                .filter(|note| note.functions.contains(function));
-            let best = users.min_by_key(|note| (note.is_call, note.obstacle.is_some()));
-            changed.extend(best.map(|note| &note.endpoint));
+    /// Notes that a request runs changed functions, and returns whether its route is a changed one
+    /// so far. A later request takes over a function only if it is more useful to race.
+    fn add_user(&mut self, notes: &Notes, id: NoteId) -> Impact {
+        let drawbacks = |id: &NoteId| {
+            let note = notes.get(*id);
+            (
+                note.is_call,
+                note.obstacle.is_some(),
+                note.analysis.checked_writes.is_empty(),
+            )
+        };
+        for function in &notes.get(id).functions {
+            let best = self.users.entry(function.clone()).or_insert(id);
+            *best = std::cmp::min_by_key(*best, id, drawbacks);
         }
-        for group in &mut groups {
-            group.impact = Some(if changed.contains(&first(group).endpoint) {
-                Impact::ChangedRoute
-            } else {
-                Impact::SharesFunction
+        if self.changed_routes(notes).contains(&notes.get(id).endpoint) {
+            Impact::ChangedRoute
+        } else {
+            Impact::SharesFunction
+        }
+    }
+
+    /// Selects a request whose statements or tables are different on the base commit.
+    pub(crate) fn add_differing(&mut self, notes: &Notes, id: NoteId) {
+        let note = notes.get(id);
+        self.differing.insert(note.endpoint.clone());
+        if !self.roles.contains_key(&id) {
+            self.select(id, note, String::new(), Some(Impact::ChangedRoute));
+            self.want_again(notes, id);
+        }
+    }
+
+    fn select(&mut self, id: NoteId, note: &Note, variant: String, impact: Option<Impact>) {
+        let mut rank = Rank {
+            number: self.groups.len(),
+            ..Rank::default()
+        };
+        let group = self
+            .groups
+            .entry(note.analysis.identity.clone() + &variant)
+            .or_insert_with(|| {
+                // The queue puts direct calls after HTTP requests, so they must not use up any turns.
+                if !note.is_call {
+                    rank.function_round = self.function_rounds.take(&note.functions);
+                    rank.table_round = self.table_rounds.take(&note.analysis.checked_writes);
+                }
+                Group {
+                    rank,
+                    members: Vec::new(),
+                }
             });
-        }
-        groups.sort_by_key(|group| Reverse(group.impact));
-        Selection::ranked(notes, groups)
+        group.members.push(id);
+        let role = Role {
+            note: Some(id),
+            rank: Some(group.rank),
+            variant,
+            impact,
+        };
+        self.roles.insert(id, role);
+    }
+
+    fn role(&self, id: NoteId) -> Role {
+        let unselected = Role {
+            note: Some(id),
+            ..Role::default()
+        };
+        self.roles.get(&id).cloned().unwrap_or(unselected)
     }
 
     /// Returns the routes that the scan of a pull request must race to the end in order to pass;
     /// see [`ChangeReport::changed_routes`](rowlock_reports::scan::ChangeReport::changed_routes).
-    pub(crate) fn changed_routes(&self) -> BTreeSet<String> {
-        self.groups
-            .iter()
-            .filter(|group| group.impact == Some(Impact::ChangedRoute))
-            .map(|group| self.notes.get(group.members[0]).endpoint.clone())
-            .collect()
+    pub(crate) fn changed_routes(&self, notes: &Notes) -> BTreeSet<String> {
+        let users = self.users.values().map(|id| &notes.get(*id).endpoint);
+        users.chain(&self.differing).cloned().collect()
     }
 
-    /// Selects every request that writes.
-    pub(crate) fn all(notes: &'a Notes) -> Selection<'a> {
-        Selection::new(notes, |_, _| Some(String::new()))
+    /// Asks for a request to be sent again by its test, unless it cannot be raced anyway.
+    pub(crate) fn want_again(&mut self, notes: &Notes, id: NoteId) {
+        if notes.get(id).obstacle.is_none() {
+            self.pending.insert(id, Reason::NotSentAgain);
+            self.due.insert(id.0);
+        }
     }
 
-    /// Returns the number of selected requests that need no race against themselves, because an
-    /// earlier request has the same route and similar statements.
-    pub(crate) fn alike(&self) -> usize {
-        let others = self.groups.iter().flat_map(|group| &group.members[1..]);
-        others
-            .filter(|id| self.notes.get(**id).obstacle.is_none())
-            .count()
+    /// Returns the indexes of the tests that have to run again.
+    pub(crate) fn take_due_tests(&mut self) -> BTreeSet<usize> {
+        std::mem::take(&mut self.due)
     }
 
-    /// Returns, for each group of similar requests that can be raced, the test that sends its first
-    /// request. The most useful test comes first, and each is an index into `Notes::tests`.
-    pub(crate) fn first_tests(&self) -> Vec<usize> {
-        self.tests_of(self.representatives())
-    }
-
-    /// Returns the [first test of each group](Self::first_tests) of similar requests, followed by
-    /// all other tests that have a selected request. Those other tests add pairs of different
-    /// requests, and rows or settings with which a request reaches a limit such as a quota.
-    pub(crate) fn all_tests(&self) -> Vec<usize> {
-        let first = self.representatives();
-        self.tests_of(first.chain(self.ranks.keys().copied()))
-    }
-
-    /// Returns the [first test of each group](Self::first_tests) of similar requests, followed by
-    /// one test for each other combination of settings, tables and accompanying requests with which
-    /// a selected request runs. Often only one test turns on a limit, such as a quota, and only one
-    /// has a second user who is rejected because the first has taken the last seat.
-    pub(crate) fn varied_tests(&self) -> Vec<usize> {
-        let mut seen = BTreeSet::new();
-        let first = self.representatives();
-        self.tests_of(first.chain(self.ranks.keys().copied()).filter(|id| {
-            let note = self.notes.get(*id);
-            seen.insert((
-                self.ranks[id],
-                &note.environment,
-                &note.analysis.usage.touched,
-                &self.notes.tests[id.0].pairable,
-            ))
-        }))
-    }
-
-    /// Returns the first request of each group, in the order of their ranks.
-    fn representatives(&self) -> impl Iterator<Item = NoteId> {
-        self.groups.iter().map(|group| group.members[0])
-    }
-
-    fn tests_of(&self, requests: impl Iterator<Item = NoteId>) -> Vec<usize> {
-        let mut seen = BTreeSet::new();
-        let requests = requests.filter(|id| self.notes.get(*id).obstacle.is_none());
-        requests
-            .map(|(test, _)| test)
-            .filter(|test| seen.insert(*test))
-            .collect()
-    }
-
-    /// Matches each writing request of a test that has run again with the same request from the
-    /// first run, and sets its `role` accordingly. Returns whether the test has sent all of its
-    /// selected requests again.
+    /// Gives each writing request of a test that has run again the role of the same request in the
+    /// test `at` of `notes`. `sent` has the new notes of those requests.
     ///
-    /// `at` is the index of the test in the notes. `is_same_code` is whether both runs used the
-    /// same version of the code, which is not so on the base commit of a pull request.
+    /// `is_same_code` is whether both runs used the same version of the code, which is not so on the
+    /// base commit of a pull request.
     pub(crate) fn assign_roles(
-        &self,
+        &mut self,
+        notes: &Notes,
         at: usize,
         test: &mut Test,
+        sent: &[Note],
         is_same_code: bool,
-        latest: &Vocabulary,
-        options: &ScanOptions,
-    ) -> bool {
-        let writers = test.requests.iter_mut().filter_map(|request| {
-            let known = request.vocabulary().unwrap_or(latest);
-            let usage = Usage::of(&request.statements, known);
-            (request.writes(&usage) && !is_left_out(request, options)).then_some((request, usage))
-        });
-        let writers = Vec::from_iter(writers);
-        let noted = self.notes.tests[at].writers.iter();
-        let noted = Vec::from_iter(noted.map(|note| note.endpoint.clone()));
-        let sent = Vec::from_iter(writers.iter().map(|(request, _)| request.endpoint()));
-        let mut positions = align(&noted, &sent);
-        let is_full_scan = options.since.is_none();
-        for ((request, usage), position) in writers.into_iter().zip(&mut positions) {
-            let note = position.map(|position| (at, position));
+    ) {
+        let noted = &notes.tests[at].writers;
+        let endpoints = |all: &[Note]| Vec::from_iter(all.iter().map(|note| note.endpoint.clone()));
+        let positions = align(&endpoints(noted), &endpoints(sent));
+        for request in &mut test.requests {
+            let Some((_, own)) = request.role.note.take() else {
+                continue;
+            };
+            let Some(position) = positions[own] else {
+                continue;
+            };
             // A request that now writes fewer tables does not count as repeated. For example, a
             // file left by the first run can make it skip the very write that has a race.
-            let writes_less = |id| {
-                !self
-                    .notes
-                    .get(id)
-                    .analysis
-                    .usage
-                    .targets
-                    .is_subset(&usage.targets)
-            };
-            if is_same_code && request.replay.is_ok() && note.is_some_and(writes_less) {
-                *position = None;
-                request.role = Role::default();
+            let [before, now] =
+                [&noted[position], &sent[own]].map(|note| &note.analysis.usage.targets);
+            if is_same_code && !before.is_subset(now) {
                 continue;
             }
-            let rank = note.and_then(|id| self.ranks.get(&id).copied());
             // Races from different runs of the tests are matched by their routes. So the request
             // gets the route from the notes, even if this version of the code spells it
             // differently.
-            let endpoint = position.and_then(|at| noted[at].split_once(' '));
+            let endpoint = noted[position].endpoint.split_once(' ');
             if let Some((_, route)) = endpoint.filter(|(method, _)| *method == request.method) {
                 route.clone_into(&mut request.route);
             }
-            request.role = Role {
-                note,
-                rank: rank.or(is_full_scan.then_some(usize::MAX)),
-                variant: rank.map_or(String::new(), |rank| self.groups[rank].variant.clone()),
-                impact: rank.and_then(|rank| self.groups[rank].impact),
-            };
-        }
-        let mut selected = self.ranks.range((at, 0)..(at + 1, 0));
-        selected.all(|((_, position), _)| positions.contains(&Some(*position)))
-    }
-
-    /// Returns a skipped race for each group of similar requests of which no request has been
-    /// recorded. `reached` has the ranks of the other groups. `reason` says why their tests were
-    /// not recorded, and is used unless the request has an obstacle of its own.
-    pub(crate) fn unreached(
-        &self,
-        reached: &BTreeSet<usize>,
-        reason: &Reason,
-        options: &ScanOptions,
-    ) -> Vec<RaceReport> {
-        let mut reports = Vec::new();
-        for (rank, group) in self.groups.iter().enumerate() {
-            let id = group.members[0];
-            let note = self.notes.get(id);
-            let identity = note.analysis.identity.clone() + &group.variant;
-            if !reached.contains(&rank) && owns(options.shard, &identity) {
-                let origin = &self.notes.tests[id.0].origin;
-                let routes = vec![note.endpoint.clone()];
-                let race =
-                    describe_race(origin, routes, [note.is_call; 2], Opponent::Copy, &identity);
-                let reason = note.obstacle.as_ref().unwrap_or(reason);
-                reports.push(RaceReport::skipped(race, reason.clone()));
+            let id = (at, position);
+            request.role = self.role(id);
+            if self.pending.remove(&id).is_some()
+                && let Err(reason) = &request.replay
+            {
+                self.pending.insert(id, reason.clone());
             }
         }
-        reports
     }
-}
 
-/// Orders items round-robin by their keys: the first round has the first item of each key, the
-/// second round the second, and so on. An item with several keys is in the earliest of their
-/// rounds. Items without a key come last.
-fn in_rounds<'k, T, K: Ord + 'k>(items: Vec<T>, keys: impl Fn(&T) -> &'k BTreeSet<K>) -> Vec<T> {
-    let mut turns: BTreeMap<&K, usize> = BTreeMap::new();
-    let mut numbered = Vec::new();
-    for item in items {
-        let mut round = usize::MAX;
-        for key in keys(&item) {
-            let turn = turns.entry(key).or_default();
-            round = round.min(*turn);
-            *turn += 1;
+    /// Adds the numbers of distinct requests to a report. Also adds a skipped race for each group
+    /// that has a request which was not sent again, or that has no request which can be raced.
+    /// `stop` is the reason why the scan has ended early, if it has.
+    pub(crate) fn complete(
+        &self,
+        notes: &Notes,
+        stop: Option<&Reason>,
+        options: &ScanOptions,
+        report: &mut ScanReport,
+    ) {
+        for (identity, Group { members, .. }) in &self.groups {
+            let first = notes.get(members[0]);
+            report.distinct_calls += usize::from(first.is_call);
+            report.distinct += usize::from(!first.is_call);
+            let usable = members
+                .iter()
+                .filter(|id| notes.get(**id).obstacle.is_none())
+                .count();
+            if !options.is_thorough {
+                report.alike += usable.saturating_sub(1);
+            }
+            let pending = members.iter().find_map(|id| self.pending.get_key_value(id));
+            let ((test, _), reason) = match (pending, &first.obstacle) {
+                (Some((id, reason)), _) => (*id, stop.unwrap_or(reason)),
+                (None, Some(obstacle)) if usable == 0 => (members[0], obstacle),
+                (None, _) => continue,
+            };
+            if owns(options.shard, identity) {
+                let origin = &notes.tests[test].origin;
+                let routes = vec![first.endpoint.clone()];
+                let race =
+                    describe_race(origin, routes, [first.is_call; 2], Opponent::Copy, identity);
+                report.races.push(RaceReport::skipped(race, reason.clone()));
+            }
         }
-        numbered.push((round, item));
+        let unsent = self
+            .pending
+            .iter()
+            .filter(|(_, reason)| **reason == Reason::NotSentAgain);
+        let unreached = BTreeSet::from_iter(unsent.map(|((test, _), _)| test)).len();
+        let reason = stop.unwrap_or(&Reason::NotSentAgain);
+        report.unreached_tests = (unreached > 0).then(|| (unreached, reason.clone()));
     }
-    numbered.sort_by_key(|(round, _)| *round);
-    numbered.into_iter().map(|(_, item)| item).collect()
 }
 
 /// Matches the requests of two runs of one test by their endpoints (method and route). For each
@@ -316,32 +293,73 @@ fn align(noted: &[String], sent: &[String]) -> Vec<Option<usize>> {
 mod tests {
     use super::*;
     use crate::scan::plan::planner::tests::{BUY, test};
+    use crate::scan::rows::shape::Vocabulary;
+
+    fn select(test: &mut Test, since: Option<&str>) -> (Notes, Selection) {
+        let options = &ScanOptions {
+            since: since.map(str::to_owned),
+            ..ScanOptions::default()
+        };
+        let mut notes = Notes::default();
+        notes.add(test, &Vocabulary::of_tables(&[], &[]), options);
+        let mut selection = Selection::default();
+        selection.add(&notes, test, options);
+        (notes, selection)
+    }
+
+    fn ranked(mut test: Test, since: Option<&str>) -> String {
+        select(&mut test, since);
+        test.requests.sort_by_key(|request| request.role.rank);
+        test.requests
+            .into_iter()
+            .map(|request| request.route)
+            .collect()
+    }
 
     #[test]
-    fn a_test_with_a_similar_request_runs_again_if_it_adds_a_pair() {
-        let is_mine = "SELECT * FROM seat";
-        let is_full = "SELECT * FROM seat; SELECT * FROM note";
-        let second_requests = [
-            None,
-            None,
-            Some(("GET", is_mine, 404)),
-            Some(("POST", is_mine, 200)),
-            Some(("POST", is_mine, 409)),
-            Some(("POST", is_mine, 409)),
-            Some(("POST", is_full, 409)),
-            Some(("POST", BUY, 200)),
+    fn requests_that_read_before_they_write_come_first_and_their_tables_take_turns() {
+        let seat = "SELECT * FROM seat; UPDATE seat SET owner = 1";
+        let note = "SELECT * FROM note; INSERT INTO note VALUES (1)";
+        let requests = [
+            ("a", BUY),
+            ("b", seat),
+            ("c", seat),
+            ("b", seat),
+            ("d", note),
         ];
-        let known = Vocabulary::of_tables(&[], &[]);
-        let mut notes = Notes::default();
-        for second in second_requests {
-            let mut recorded = test(&[("POST", "/buy", BUY)]);
-            if let Some((method, sql, status)) = second {
-                recorded = test(&[("POST", "/buy", BUY), (method, "/buy", sql)]);
-                recorded.requests[1].status = status;
-            }
-            notes.add(&recorded, &known, &ScanOptions::default());
+        assert_eq!(
+            ranked(
+                test(&requests.map(|(route, sql)| ("POST", route, sql))),
+                None
+            ),
+            "bbdca"
+        );
+    }
+
+    #[test]
+    fn the_changed_functions_take_turns() {
+        let mut test = test(&["a", "b", "c"].map(|route| ("POST", route, BUY)));
+        for (request, function) in test.requests.iter_mut().zip(["helper", "helper", "view"]) {
+            request.functions.insert(function.to_owned());
         }
-        assert_eq!(Selection::all(&notes).varied_tests(), [0, 4, 6, 7]);
+        assert_eq!(ranked(test, Some("main")), "acb");
+    }
+
+    #[test]
+    fn requests_that_cannot_be_sent_again_are_told_apart_by_their_writes() {
+        let writes = [
+            BUY,
+            "UPDATE note SET owner = 1",
+            "UPDATE note SET owner = 2",
+        ];
+        let mut test = test(&writes.map(|sql| ("POST", "/graphql", sql)));
+        for request in &mut test.requests {
+            request.replay = Err("it hangs".to_owned().into());
+        }
+        let (notes, selection) = select(&mut test, None);
+        let mut report = ScanReport::default();
+        selection.complete(&notes, None, &ScanOptions::default(), &mut report);
+        assert_eq!((report.races.len(), report.distinct), (2, 2));
     }
 
     #[test]
@@ -363,13 +381,8 @@ mod tests {
         for request in &mut recorded.requests {
             request.functions.insert("pay".to_owned());
         }
-        let mut notes = Notes::default();
-        notes.add(
-            &recorded,
-            &Vocabulary::of_tables(&[], &[]),
-            &ScanOptions::default(),
-        );
-        let changed = Selection::affected(&notes, &BTreeSet::new()).changed_routes();
+        let (notes, selection) = select(&mut recorded, Some("main"));
+        let changed = selection.changed_routes(&notes);
         assert_eq!(Vec::from_iter(changed), ["POST /pay"]);
     }
 }

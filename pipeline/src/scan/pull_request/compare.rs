@@ -17,8 +17,8 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
 
-use crate::scan::passes::Raced;
 use crate::scan::plan::notes::Notes;
+use crate::scan::race::results::Raced;
 use crate::scan::request::capture::NoteId;
 use crate::scan::rows::shape::{Vocabulary, skeleton};
 
@@ -86,18 +86,13 @@ pub(super) fn was_repeated(requests: &[NoteId], on_base: &Raced) -> bool {
 }
 
 impl Evidence {
-    /// Begins a comparison with the base commit. `races` are the results for the pull request's
-    /// code.
-    pub(super) fn new(races: &[RaceReport], changed_files: Vec<PathBuf>) -> Evidence {
-        let mut current_lines = BTreeSet::new();
+    /// Stores the results for the pull request's code, and the files that it changes.
+    pub(super) fn set_head(&mut self, races: &[RaceReport], changed_files: Vec<PathBuf>) {
+        self.changed_files = changed_files;
         for report in races {
             let lines = report.occurrences.iter().filter_map(line);
-            current_lines.extend(lines.map(|line| (routes(&report.race), line)));
-        }
-        Evidence {
-            current_lines,
-            changed_files,
-            ..Evidence::default()
+            self.current_lines
+                .extend(lines.map(|line| (routes(&report.race), line)));
         }
     }
 
@@ -495,11 +490,9 @@ mod tests {
             report
         };
         let judge = |head: &[RaceReport]| {
-            ages(
-                Evidence::new(head, vec!["shop/views.py".into()]),
-                head,
-                at("exists()"),
-            )
+            let mut evidence = Evidence::default();
+            evidence.set_head(head, vec!["shop/views.py".into()]);
+            ages(evidence, head, at("exists()"))
         };
         assert_eq!(
             judge(&[at("exists()"), at("count()")]),

@@ -4,6 +4,7 @@
 mod adaptation;
 mod case;
 mod fallback;
+pub(super) mod late_fork;
 pub(super) mod probe;
 pub(super) mod racer;
 pub(super) mod results;

@@ -509,7 +509,7 @@ impl RaceAttempt<'_> {
                 context.observer.found(self.report, occurrence);
             }
         }
-        if !self.assignment.is_brief {
+        if self.assignment.tries_fixes {
             options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
             self.add_fixes(backend, selected, &found, &options);
         }
@@ -558,10 +558,6 @@ impl RaceAttempt<'_> {
                 details.is_explored = true;
                 checker.add_outcome(selected, outcome, None, elapsed, &mut details);
                 checker.add_advice(selected.case, &mut details);
-                if let Some(fixes) = &mut details.fixes {
-                    fixes.is_postponed =
-                        self.assignment.is_brief && can_try_fixes(violation, &occurrence);
-                }
                 // A search on a real server has already reproduced each of its violations, so they
                 // count as confirmed.
                 let server = self.report.server.clone().filter(|_| self.is_on_server);
@@ -576,6 +572,14 @@ impl RaceAttempt<'_> {
                     unconfirmable: None,
                 });
                 occurrence.report = Some(details);
+            }
+            let is_postponed = self.assignment.is_brief && can_try_fixes(&occurrence);
+            if let Some(fixes) = occurrence
+                .report
+                .as_mut()
+                .and_then(|details| details.fixes.as_mut())
+            {
+                fixes.is_postponed = is_postponed;
             }
             self.report.occurrences.push(occurrence);
         }
@@ -598,7 +602,7 @@ impl RaceAttempt<'_> {
             .zip(reported(self.spec, found))
         {
             let is_wanted = occurrence.is_new_error()
-                && can_try_fixes(violation, occurrence)
+                && can_try_fixes(occurrence)
                 && lock(self.context.results).wants_fixes(position, self.spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
@@ -624,8 +628,10 @@ impl RaceAttempt<'_> {
 /// that is only for review. Nor does it if the race has lacked a lock that production may have. For
 /// example, a lock may belong in the caller of a function, but a trial could only add it to the
 /// query with which the scan itself loads the arguments.
-fn can_try_fixes(violation: &Violation, occurrence: &Occurrence) -> bool {
-    !violation.is_for_review() && occurrence.absent_lock.is_none()
+pub(crate) fn can_try_fixes(occurrence: &Occurrence) -> bool {
+    let violation = occurrence.report.as_ref().and_then(CaseReport::violation);
+    violation.is_some_and(|violation| !violation.is_for_review())
+        && occurrence.absent_lock.is_none()
 }
 
 /// Returns the kind under which a finding is reported if its race has lacked `lock`. Wrong rows are

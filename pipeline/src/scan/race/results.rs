@@ -17,6 +17,13 @@ use crate::scan::request::spec::RaceSpec;
 /// the tests. With these, a scan of a pull request can repeat the race with the same requests.
 pub(crate) type Sources = Vec<(Race, Vec<NoteId>)>;
 
+/// The report on some races, and the requests that took part in each.
+#[derive(Default)]
+pub(crate) struct Raced {
+    pub(crate) report: ScanReport,
+    pub(crate) sources: Sources,
+}
+
 /// The start of a note about requests for which the scan could not look for additional races.
 pub(crate) const NOT_PROBED: &str =
     "Not raced at a limit (such as a quota) or with other values (as from a second user)";
@@ -63,7 +70,7 @@ type Rank = (FindingKind, bool, bool, Position);
 
 /// The results that a scan has collected so far, from its races and from its searches for further
 /// races (*probes*).
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Results {
     reports: BTreeMap<Position, RaceReport>,
     /// The locks of the two requests of each race in `reports` that has a finding.
@@ -169,6 +176,17 @@ impl Results {
         self.store(at, spec, report);
     }
 
+    /// Replaces the report of a race by that of another search. The first report stays if that
+    /// search was incomplete or found nothing, as when a fixture has been removed since.
+    pub(crate) fn replace(&mut self, at: Position, spec: &RaceSpec, report: RaceReport) {
+        if report.coverage == Coverage::Complete && !report.occurrences.is_empty() {
+            self.reports.remove(&at);
+            self.add(at, spec, report);
+        } else {
+            self.cost += report.cost;
+        }
+    }
+
     fn store(&mut self, at: Position, spec: &RaceSpec, mut report: RaceReport) {
         let earlier = self.reports.remove(&at);
         let mut cost = report.cost;
@@ -207,11 +225,14 @@ impl Results {
         self.reports.insert(at, report);
     }
 
-    /// Reports a race as skipped if the queue has canceled it after a fatal error. A canceled
-    /// search for further races (`Work::Probe`) is not reported.
-    pub(crate) fn cancel(&mut self, at: Position, work: Work) {
-        if let Work::Race(spec) = work {
-            self.store(at, &spec, spec.skipped(Reason::Interrupted));
+    /// Reports work that the queue has dropped for lack of time, or after a fatal error.
+    pub(crate) fn cancel(&mut self, at: Position, work: Work, reason: Reason) {
+        match work {
+            Work::Race(spec) => self.store(at, &spec, spec.skipped(reason)),
+            Work::Probe(probe) if reason == Reason::OutOfTime => {
+                self.add_gap(at, Gap::OutOfTime, &probe.spec)
+            }
+            Work::Probe(_) => {}
         }
     }
 
@@ -367,8 +388,8 @@ mod tests {
     #[test]
     fn cancelled_work_is_still_counted() {
         let mut results = Results::default();
-        results.cancel((0, 0), work("a"));
-        results.cancel((1, 0), work("probe"));
+        results.cancel((0, 0), work("a"), Reason::Interrupted);
+        results.cancel((1, 0), work("probe"), Reason::Interrupted);
         let mut report = ScanReport::default();
         results.complete(&mut report);
         assert_eq!((report.races.len(), report.notes.len()), (1, 0));
@@ -408,6 +429,30 @@ mod tests {
                 spec.race.basis.opponent = rowlock_reports::scan::Opponent::Rival(Vec::new());
             }
             assert_eq!(results.wants_fixes((at, 0), &spec, &lost), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn only_a_complete_search_with_a_finding_replaces_an_earlier_one() {
+        use FindingKind::{Lost, Twice};
+        let found = |coverage, kind: Option<FindingKind>| RaceReport {
+            occurrences: Vec::from_iter(kind.map(occurrence)),
+            ..report(coverage)
+        };
+        let cut_short = || Coverage::CutShort(Reason::OutOfTime);
+        for (repeated, expected) in [
+            (found(Coverage::Complete, Some(Lost)), Lost),
+            (found(Coverage::Complete, None), Twice),
+            (found(cut_short(), Some(Lost)), Twice),
+        ] {
+            let mut results = Results::default();
+            results.add((0, 0), &spec("a"), found(cut_short(), Some(Twice)));
+            results.replace((0, 0), &spec("a"), repeated);
+            let all = &results.reports[&(0, 0)].occurrences;
+            assert_eq!(
+                Vec::from_iter(all.iter().map(|each| each.finding.kind)),
+                [expected]
+            );
         }
     }
 }

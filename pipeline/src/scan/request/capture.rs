@@ -1,8 +1,9 @@
 //! The recorded requests of a test.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
@@ -18,28 +19,23 @@ pub(crate) struct Test {
     pub(crate) origin: Origin,
     /// The position of the test in the order of the suite.
     pub(crate) position: usize,
+    /// The number of tests in this run of the suite.
+    pub(crate) total: usize,
+    /// The file of the test, if the test may depend on rows that earlier tests of that file have
+    /// left. It is `None` if the test's framework resets the database for each test.
+    pub(crate) shared_file: Option<String>,
     /// Whether the test has passed. The requests of a failed test are normally discarded. They are
     /// kept only when the tests run on the base commit of a pull request, where new tests often
     /// fail.
     pub(crate) has_passed: bool,
-    pub(crate) wait: Wait,
+    /// Whether the races of the test should end before its teardown, which may remove files or
+    /// reset a service that they need.
+    pub(crate) waits: bool,
     pub(crate) requests: Vec<Captured>,
 }
 
-/// How long the test suite waits after it has added the races of a test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
-    /// The suite waits until the races of the test are over.
-    ForEnd,
-    /// The suite waits until the races of the test are about to start. Otherwise it could run so
-    /// far ahead that the test's login tokens expire before its races run.
-    ForStart,
-    /// The suite does not wait.
-    Never,
-}
-
-/// Identifies a writing request from the first run of the tests. It has the position of its test in
-/// the suite, and its own position among the writing requests of that test.
+/// Identifies a writing request from the first run of the tests. It has the index of its test in
+/// the notes, and its own position among the writing requests of that test.
 pub(crate) type NoteId = (usize, usize);
 
 /// The name of a test, and how to scan it alone.
@@ -92,8 +88,8 @@ pub(crate) struct Captured {
     /// Identifies the mocked time and the caches of the test. Two requests that differ in this value
     /// are never raced against each other, because production has one clock and shares its caches.
     pub(crate) clock_and_caches: String,
-    /// How to send the request again, or why that is impossible. In the first run of the tests,
-    /// which only notes statements and reads no rows, the reason is [`Reason::NotSentAgain`].
+    /// How to send the request again, or why that is impossible. If the plugin has merely made
+    /// no fork for the request, the reason is [`Reason::NotSentAgain`].
     pub(crate) replay: Result<Replay, Reason>,
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
@@ -104,15 +100,30 @@ pub(crate) struct Captured {
     pub(crate) role: Role,
 }
 
-/// Whether a request was [selected](crate::scan::plan::selection) for racing, and with which priority. The scan
-/// makes that selection after the first run of the tests.
+/// Identifies a group of similar requests, and orders the groups so that the least is raced first.
+///
+/// Most harmful races read a table and then write it, so such requests come first. They take turns
+/// by table and kind of write, because ten routes that update one table often share one race. In a
+/// pull request, they likewise take turns by the changed functions that they run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    /// The number of earlier groups that run the same changed function.
+    pub(crate) function_round: usize,
+    /// The number of earlier groups that read and then write the same table in the same way.
+    pub(crate) table_round: usize,
+    /// The number of all earlier groups.
+    pub(crate) number: usize,
+}
+
+/// Whether a request was [selected](crate::scan::plan::selection) for racing, and with which
+/// priority.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Role {
     /// Identifies the same request in the notes from the first run of the tests.
     pub(crate) note: Option<NoteId>,
-    /// The priority of the request, where 0 races first. It is `None` if the request was not
+    /// The priority of the request. It is `None` if the request was not
     /// selected, so that it races only as the second party of a selected request.
-    pub(crate) rank: Option<usize>,
+    pub(crate) rank: Option<Rank>,
     /// Distinguishes requests that have the same route and statements but must each be raced, such
     /// as two that run different changed functions of a pull request.
     pub(crate) variant: String,
@@ -174,6 +185,18 @@ impl Captured {
         reason.filter(|reason| **reason != Reason::NotSentAgain)
     }
 
+    /// Returns whether the request could be raced if its test ran again.
+    pub(crate) fn lacks_fork(&self) -> bool {
+        matches!(self.replay, Err(Reason::NotSentAgain))
+    }
+
+    pub(crate) fn fork(&self) -> Option<&Arc<PausedFork>> {
+        match &self.replay.as_ref().ok()?.handler {
+            Handler::Fork(fork) => Some(fork),
+            Handler::Command(..) => None,
+        }
+    }
+
     /// Puts a placeholder in place of each segment of the route that contains a secret.
     pub(crate) fn hide_secrets(&mut self, secrets: &Secrets) {
         self.route = crate::route::without_secrets(&self.route, secrets);
@@ -199,11 +222,16 @@ pub(crate) enum Handler {
     Command(Arc<[String]>, RacedRequest),
 }
 
-/// A copy of the test process that was forked just before a request, and has been paused there. It
+/// A copy of the test process that was forked before or after a request, and paused there. It
 /// forks again for each run of that request. It exits once its socket file has been removed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PausedFork {
     pub(crate) socket: PathBuf,
+    /// Whether the process was forked after the request, and so may remember it.
+    pub(crate) is_late: bool,
+    /// For a late fork, the statements of the request when it was sent again alone. They are `None`
+    /// if the request has then not got the status that it got in its test.
+    pub(crate) replayed: OnceLock<Option<Vec<String>>>,
 }
 
 impl PausedFork {
@@ -217,6 +245,9 @@ impl PausedFork {
 
 impl Drop for PausedFork {
     fn drop(&mut self) {
+        // A request for a child consists of three connections. Closing them unused wakes the fork,
+        // which then notices that its socket is gone.
+        let _connections = [(); 3].map(|()| UnixStream::connect(&self.socket));
         // An error can be ignored, because the test process also stops its forks when it ends.
         let _ = std::fs::remove_file(&self.socket);
     }

@@ -44,6 +44,8 @@ pub(crate) struct RaceSpec {
 pub(crate) struct ProbeSpec {
     /// The race of the request against a copy of itself, from which the further races are derived.
     pub(crate) spec: RaceSpec,
+    /// A hash that is equal for requests of which only one needs a probe.
+    pub(crate) key: u64,
     /// Whether the race in `spec` is planned too. It is not if a similar request has been raced
     /// earlier.
     pub(crate) is_raced: bool,

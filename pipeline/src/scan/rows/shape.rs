@@ -75,6 +75,11 @@ impl Vocabulary {
         self
     }
 
+    /// Returns whether the database has a stored routine that may write.
+    pub(crate) fn has_routines(&self) -> bool {
+        !self.routines.is_empty()
+    }
+
     pub(crate) fn has_table(&self, table: &str) -> bool {
         self.tables.contains_key(table)
     }
@@ -319,7 +324,7 @@ impl Usage {
     pub(crate) fn of(statements: &[String], known: &Vocabulary) -> Usage {
         let mut usage = Usage::default();
         // A trigger, a view or a function can search a table that no statement names.
-        let mut has_hidden_reads = !known.routines.is_empty();
+        let mut has_hidden_reads = known.has_routines();
         let batches = statements
             .iter()
             .map(|sql| Statement::batch(sql, known.dialect));

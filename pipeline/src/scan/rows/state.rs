@@ -262,17 +262,6 @@ impl States {
         }))
     }
 
-    /// Reads the schema without any rows, so that [`vocabulary`](Self::vocabulary) can return its
-    /// table and column names. It fails as [`read`](Self::read) does.
-    pub(crate) fn read_vocabulary(
-        &self,
-        dialect: Dialect,
-        source: &mut dyn Source,
-        additions: Additions,
-    ) -> Result<(), String> {
-        self.read_tables(dialect, source, additions.setup).map(drop)
-    }
-
     /// Reads the structure of the tests' database. Returns its list of tables, the kind of database
     /// on which the races will run, and the schema in that database's dialect.
     fn read_tables(

@@ -140,16 +140,6 @@ fn table_of(index: &Uniqueness) -> String {
     fold(index.table.rsplit('.').next().unwrap_or_default())
 }
 
-/// Returns the tables for which a report proposes a unique index, in lowercase.
-pub(crate) fn indexed(report: &ScanReport) -> BTreeSet<String> {
-    let occurrences = report.races.iter().flat_map(|race| &race.occurrences);
-    let fixes = occurrences.filter_map(|found| found.report.as_ref()?.fixes.as_ref());
-    let indexes = fixes.filter_map(proposed_index);
-    indexes
-        .map(|index| table_of(index).to_lowercase())
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

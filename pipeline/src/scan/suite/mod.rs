@@ -6,9 +6,6 @@ pub(super) mod record;
 
 use std::collections::BTreeSet;
 
-use rowlock_reports::layout::pluralize;
-use rowlock_reports::scan::ScanReport;
-
 use self::diff::{BaseCopy, Entered};
 use super::request::capture::Test;
 use super::rows::state::States;
@@ -26,39 +23,36 @@ pub(super) struct Version<'a> {
 }
 
 /// One run of the test suite, or of a part of it.
-pub(super) struct Pass<'a> {
+pub(super) struct TestRun<'a> {
     pub(super) version: Version<'a>,
     /// The names of the tests to run, in order. `None` stands for all tests in their usual order.
     pub(super) tests: Option<Vec<&'a str>>,
-    /// The tests whose requests are recorded with their rows, so that they can be raced. With
-    /// `None`, no rows are read, and only the statements of all requests are noted.
-    pub(super) recorded: Option<BTreeSet<&'a str>>,
-    /// Why the tests run, as words that complete "in order to" in the line of progress.
-    pub(super) aim: &'static str,
+    pub(super) forked: Forked<'a>,
 }
 
-impl Pass<'_> {
-    /// Returns the line of progress that tells the user which tests run and why. Returns `None` for
-    /// the first run, which the user has started.
-    pub(super) fn purpose(&self) -> Option<String> {
-        let tests = match (&self.tests, self.version.base) {
-            (Some(tests), _) => pluralize(tests.len() as u64, "test"),
-            (None, Some(_)) => "all tests".to_owned(),
-            (None, None) => return None,
-        };
-        let place = if self.version.base.is_some() {
-            "on the base commit"
-        } else {
-            "again"
-        };
-        let aim = self.aim;
-        Some(format!("Running {tests} {place}, in order to {aim}"))
-    }
+/// The requests for which the plugin of a test runner forks, so that they can be raced.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Forked<'a> {
+    /// All requests, and the calls of all functions that seem to use the database.
+    All,
+    /// The requests of the tests in which a request runs a changed function and writes. That is known
+    /// only after the request, so some of these forks are late.
+    Affected,
+    /// All requests and calls of the tests with these names.
+    Tests(BTreeSet<&'a str>),
 }
 
-/// A callback that gets each test with its requests, and returns whether further tests are to run.
-/// The test's teardown waits until the callback returns.
-pub(super) type Receiver<'a> = dyn Fn(Test) -> bool + Sync + 'a;
+pub(super) enum Event {
+    /// A test has sent these requests.
+    Test(Test),
+    /// A process has run its last test. The races should run now, because they may need the fixtures
+    /// of the suite, such as a directory for uploads.
+    LastTest,
+}
+
+/// A callback for the events of a run. The teardown of a test waits until the callback returns.
+pub(super) type Receiver<'a> = dyn Fn(Event) + Sync + 'a;
 
 /// The problems and notes that a run of the tests contributes to the report.
 #[derive(Clone, Debug, Default)]
@@ -70,15 +64,10 @@ pub(super) struct Remarks {
 }
 
 impl Remarks {
-    /// Adds the problem and the notes from a run of the tests to a report. If the report already
-    /// has a `problem`, it keeps that one.
-    pub(super) fn add_to(self, report: &mut ScanReport) {
-        report.problem = report.problem.take().or(self.problem);
-        for note in self.notes {
-            if !report.notes.contains(&note) {
-                report.notes.push(note);
-            }
-        }
+    /// Adds the remarks of a later run. If both have a `problem`, the first is kept.
+    pub(super) fn extend(&mut self, later: Remarks) {
+        self.problem = self.problem.take().or(later.problem);
+        self.notes.extend(later.notes);
     }
 }
 
@@ -91,7 +80,7 @@ pub(super) fn with_output(message: &str, output: &str) -> String {
     message.to_owned() + &String::from_iter(tail)
 }
 
-/// What a pull request has changed in the application, as far as the test plugin can attribute the
+/// The changes of a pull request to the application, as far as the test plugin can attribute the
 /// changes to functions.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Edits {
@@ -119,13 +108,13 @@ pub(super) trait Suite {
         version.base.map(BaseCopy::enter).transpose()
     }
 
-    /// Runs the tests that `pass` names, and calls `receive` for each. The first call runs all
-    /// tests of the working directory, and only notes their statements.
+    /// Runs the tests that `run` names, and calls `receive` for each. The first call runs all
+    /// tests of the working directory.
     ///
     /// # Errors
     /// Fails if the scan cannot continue. Tests that do not start are reported in
     /// [`Remarks::problem`] instead.
-    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure>;
+    fn run(&mut self, run: &TestRun<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure>;
 
     /// Returns what a pull request has changed in the application. It must be called after the
     /// first run of the tests.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use rowlock_model::redact::{self, Secrets};
@@ -22,12 +22,10 @@ use serde::{Deserialize, Serialize};
 use self::runner::Invocation;
 pub(crate) use self::runner::with_suite;
 use super::diff::{Change, FileKind};
-use super::{Edits, Pass, Receiver};
+use super::{Edits, Event, Forked, Receiver, TestRun};
 use crate::scan::options::{Protection, hash, lock};
 use crate::scan::request::caller::{Caller, Locks};
-use crate::scan::request::capture::{
-    Captured, Handler, Origin, PausedFork, Replay, Role, Test, Wait,
-};
+use crate::scan::request::capture::{Captured, Handler, Origin, PausedFork, Replay, Role, Test};
 use crate::scan::rows::dump;
 use crate::scan::rows::state::{Additions, Models, Source, State};
 use crate::{Dialect, sanitize};
@@ -35,7 +33,7 @@ use crate::{Dialect, sanitize};
 /// The state that all connections from the test runner's processes share during one run of the
 /// tests.
 struct Host<'a> {
-    pass: &'a Pass<'a>,
+    run: &'a TestRun<'a>,
     /// The pull request whose changed functions the plugin is to trace. It is set only for the
     /// first run of the tests.
     change: Option<&'a Change>,
@@ -58,11 +56,9 @@ struct Greeting<'a> {
     /// Whether the processes that run the races get a private view of the file system, so that they
     /// cannot change the user's files.
     confined: bool,
-    /// The names of the tests to run, in order, or `None` for all; see [`Pass::tests`].
+    /// The names of the tests to run, in order, or `None` for all; see [`TestRun::tests`].
     tests: &'a Option<Vec<&'a str>>,
-    /// The tests whose requests are to be recorded with their rows, or `None` if only statements
-    /// are to be noted; see [`Pass::recorded`].
-    recorded: &'a Option<BTreeSet<&'a str>>,
+    forked: &'a Forked<'a>,
     /// Whether the tests run on the base commit of a pull request. New tests often fail there, so
     /// the plugin then reports the requests of failing tests too.
     is_base: bool,
@@ -72,7 +68,7 @@ struct Greeting<'a> {
 }
 
 impl<'a> Greeting<'a> {
-    fn new(Host { pass, change, .. }: &Host<'a>) -> io::Result<Greeting<'a>> {
+    fn new(Host { run, change, .. }: &Host<'a>) -> io::Result<Greeting<'a>> {
         let changed_files = |change: &Change| {
             let text = |path: &PathBuf| change.root.join(path).display().to_string();
             let files = change.files_of(FileKind::Application);
@@ -82,12 +78,12 @@ impl<'a> Greeting<'a> {
         let filter =
             is_supervision_available().then(|| Supervisor::filter(&Default::default(), confined));
         Ok(Greeting {
-            database: pass.version.states.target.map(Dialect::name),
+            database: run.version.states.target.map(Dialect::name),
             filter: filter.transpose()?,
             confined,
-            tests: &pass.tests,
-            recorded: &pass.recorded,
-            is_base: pass.version.base.is_some(),
+            tests: &run.tests,
+            forked: &run.forked,
+            is_base: run.version.base.is_some(),
             changed: change.map(changed_files),
         })
     }
@@ -96,9 +92,9 @@ impl<'a> Greeting<'a> {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 enum Message {
-    /// Sent before a request of a test, so that Rowlock reads the database. The reply is a number
-    /// by which the next `Test` message refers to those rows. If this run of the tests only notes
-    /// statements, Rowlock reads just the schema, and the number is meaningless.
+    /// Sent before a request of a test writes, so that Rowlock reads the database. The reply has a
+    /// number by which the next `Test` message refers to those rows, and whether the database has
+    /// routines, through which even a `SELECT` may write.
     State {
         /// The kind of the tests' database.
         database: String,
@@ -109,8 +105,7 @@ enum Message {
         #[serde(flatten)]
         additions: Additions,
     },
-    /// Sent after each test, with its requests. The test's teardown waits for the reply, which says
-    /// whether further tests are to run.
+    /// Sent after each test, with its requests. The test's teardown waits for the reply.
     Test {
         name: String,
         /// The command line that scans this test.
@@ -124,12 +119,17 @@ enum Message {
         /// sets this if the test has changed files.
         waits: bool,
         position: usize,
+        total: usize,
+        /// See [`Test::shared_file`].
+        shared_file: Option<String>,
         has_passed: bool,
         requests: Vec<Request>,
         /// Remarks for the summary.
         #[serde(default)]
         notes: Vec<String>,
     },
+    /// Sent before the teardown of the last test of a process. The reply waits for all races.
+    Last,
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Sent once, after all processes of the test runner have finished their tests.
@@ -166,6 +166,9 @@ struct Request {
     /// The socket of the paused copy of the test process that can execute this request again (a
     /// [`PausedFork`]).
     socket: Option<PathBuf>,
+    /// Whether that copy was made after the request.
+    #[serde(default)]
+    is_late: bool,
     /// Why the request cannot be raced, if it cannot.
     skip: Option<String>,
     /// What the user can do about the reason in `skip`.
@@ -274,11 +277,19 @@ impl Client {
         }
     }
 
+    /// Passes an event to the scan, and then lets the test runner continue.
+    fn deliver(&mut self, host: &Host<'_>, event: Event) -> io::Result<()> {
+        *lock(&host.silent_since) = None;
+        (host.receive)(event);
+        *lock(&host.silent_since) = Some(Instant::now());
+        self.send(&Reply::Ok(()))
+    }
+
     /// Serves the connection until it is closed. Returns the `End` message if the plugin has sent
     /// one, which ends this run of the tests.
     fn serve(&mut self, host: &Host<'_>) -> io::Result<Option<End>> {
         self.send(&Greeting::new(host)?)?;
-        let reader = host.pass.version.states;
+        let reader = host.run.version.states;
         let mut states = Vec::new();
         while let Some(message) = self.receive()? {
             match message {
@@ -288,19 +299,16 @@ impl Client {
                     additions,
                 } => {
                     let dialect = database.parse().map_err(io::Error::other)?;
-                    let number = states.len();
                     let protected = host.protection.add_databases(&addresses);
                     let read = protected
                         .map_err(|failure| failure.to_string())
-                        .and_then(|()| {
-                            if host.pass.recorded.is_none() {
-                                return reader.read_vocabulary(dialect, self, additions);
-                            }
-                            states.push(reader.read(dialect, self, additions)?);
-                            Ok(())
-                        });
+                        .and_then(|()| reader.read(dialect, self, additions));
                     let reply = match read {
-                        Ok(()) => Reply::Ok(number),
+                        Ok(state) => {
+                            let reply = (states.len(), state.vocabulary.has_routines());
+                            states.push(state);
+                            Reply::Ok(reply)
+                        }
                         Err(reason) => Reply::Error(reason),
                     };
                     self.send(&reply)?;
@@ -311,6 +319,8 @@ impl Client {
                     arguments,
                     selector,
                     waits,
+                    total,
+                    shared_file,
                     position,
                     has_passed,
                     requests,
@@ -328,14 +338,14 @@ impl Client {
                         },
                         position,
                         has_passed,
-                        wait: if waits { Wait::ForEnd } else { Wait::ForStart },
+                        total,
+                        shared_file,
+                        waits,
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
-                    *lock(&host.silent_since) = None;
-                    let goes_on = (host.receive)(test);
-                    *lock(&host.silent_since) = Some(Instant::now());
-                    self.send(&Reply::Ok(goes_on))?;
+                    self.deliver(host, Event::Test(test))?;
                 }
+                Message::Last => self.deliver(host, Event::LastTest)?,
                 Message::Sanitize { lines } => {
                     let lines = lines.iter().map(|line| sanitize::text(line, false));
                     self.send(&Reply::Ok(Vec::from_iter(lines)))?;
@@ -391,7 +401,13 @@ impl Request {
     fn capture(self, states: &[Arc<State>]) -> Captured {
         redact::remember(|secrets| self.contents.add_to(secrets));
         let obstacle = self.obstacle();
-        let fork = self.socket.map(|socket| Arc::new(PausedFork { socket }));
+        let fork = self.socket.map(|socket| {
+            Arc::new(PausedFork {
+                socket,
+                is_late: self.is_late,
+                replayed: OnceLock::new(),
+            })
+        });
         let state = self.state.and_then(|at| states.get(at)).cloned();
         let mut input = vec![self.path.clone(), self.contents.query];
         input.extend(self.contents.bodies);

@@ -17,12 +17,12 @@ use rowlock_reports::scan::ScanReport;
 use self::session::{Recording, Session};
 use self::tracker::Tracker;
 use super::diff::{BaseCopy, Change, FileKind};
-use super::{Edits, Pass, Receiver, Remarks, Suite};
+use super::{Edits, Event, Receiver, Remarks, Suite, TestRun};
 use crate::live::Target;
 use crate::run::real::{interruption, target_for, temporary_target};
 use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
 use crate::scan::options::{RecordingStage, ScanObserver, ScanOptions, program};
-use crate::scan::request::capture::{Origin, Test, Wait};
+use crate::scan::request::capture::{Origin, Test};
 use crate::scan::rows::state::States;
 use crate::{Dialect, input, supervise};
 
@@ -112,45 +112,42 @@ impl Suite for Recorder<'_> {
         false
     }
 
-    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
-        let base = pass.version.base;
-        let record =
-            |traffic: &Traffic| run(traffic, self.options, pass.version.states, self.observer);
+    fn run(&mut self, run: &TestRun<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+        let base = run.version.base;
+        let record_with =
+            |traffic: &Traffic| record(traffic, self.options, run.version.states, self.observer);
         // All traffic is recorded before any race starts, because the instances of the application
         // that a race starts could disturb the traffic.
-        let recording = match (
-            self.recordings.entry(base.map(|base| base.has_own_tests)),
-            base,
-        ) {
-            (Entry::Occupied(known), _) => known.into_mut(),
-            (Entry::Vacant(entry), None) => entry.insert(record(self.traffic)?),
-            (Entry::Vacant(entry), Some(base)) => {
-                self.observer
-                    .repeating("Running the traffic command on the base commit");
-                // A failure on the base does not end the scan, because the pull request may be what
-                // makes the application start.
-                entry.insert(
-                    record(&self.traffic.relocated(base)).unwrap_or_else(|failure| Recording {
-                        problem: Some(failure.to_string()),
-                        ..Recording::default()
-                    }),
-                )
-            }
-        };
+        let recording =
+            match (
+                self.recordings.entry(base.map(|base| base.has_own_tests)),
+                base,
+            ) {
+                (Entry::Occupied(known), _) => known.into_mut(),
+                (Entry::Vacant(entry), None) => entry.insert(record_with(self.traffic)?),
+                (Entry::Vacant(entry), Some(base)) => {
+                    self.observer
+                        .repeating("Running the traffic command on the base commit");
+                    // A failure on the base does not end the scan, because the pull request may be what
+                    // makes the application start.
+                    entry.insert(record_with(&self.traffic.relocated(base)).unwrap_or_else(
+                        |failure| Recording {
+                            problem: Some(failure.to_string()),
+                            ..Recording::default()
+                        },
+                    ))
+                }
+            };
         let problem = recording.problem.clone();
         if recording.tests.is_empty() && base.is_none() {
             return Err(Failure::Usage(problem.unwrap_or_default()));
         }
         let mut tests = tests_of(recording, &self.command);
-        if let Some(names) = &pass.tests {
-            let position = |test: &Test| names.iter().position(|name| *name == test.origin.name);
-            tests.retain(|test| position(test).is_some());
-            tests.sort_by_cached_key(position);
+        if let Some(names) = &run.tests {
+            tests.retain(|test| names.contains(&&*test.origin.name));
         }
         for test in tests {
-            if !receive(test) {
-                break;
-            }
+            receive(Event::Test(test));
         }
         Ok(Remarks {
             problem,
@@ -192,7 +189,9 @@ fn tests_of(recording: &Recording, command: &str) -> Vec<Test> {
             origin,
             position,
             has_passed: true,
-            wait: Wait::Never,
+            total: recording.tests.len(),
+            shared_file: None,
+            waits: false,
             requests: requests.clone(),
         });
     }
@@ -247,7 +246,7 @@ fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure>
     Ok(scenario.cases.remove(0))
 }
 
-fn run(
+fn record(
     traffic: &Traffic,
     options: &ScanOptions,
     states: &States,

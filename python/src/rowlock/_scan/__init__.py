@@ -12,11 +12,11 @@ from a test to a function of the application. If it writes, it is treated like a
 A *race* is the search of the orders in which the SQL statements of two requests can interleave. A
 *run* executes one of those orders.
 
-A *paused fork* is a copy of the test process that is made just before a request. In each run, a new
-child of that copy replays the request; see `paused`.
+A *paused fork* is a copy of the test process that is made for one request. In each run, a new child
+of that copy replays the request; see `paused`. The fork is normally made before the request. A
+*late* fork is made afterward, once it is known that a pull request affects the request.
 
-A *pass* is one execution of the tests. The first pass only notes the SQL of each request. Later
-passes run selected tests again, to capture their rows and to make the paused forks; see `passes`.
+A *rerun* is a further execution of some tests, such as on the base of a pull request; see `reruns`.
 
 An *adapter* hooks into one framework or ORM. `recorder` has the interface for the adapters, and
 `recording` lists them.

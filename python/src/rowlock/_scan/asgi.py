@@ -35,14 +35,14 @@ def install() -> None:
             is_http = scope.get("type") == "http"
         if not is_http:
             return await original(app, scope, receive, send)  # type: ignore[no-any-return]
-        application = functools.partial(original, app, scope)
+        application = functools.partial(original, app)
         with Request(on_any_thread=True) as request:
             with request.guard():
                 request.identify(scope.get("method", "GET"), scope.get("path", ""))
                 if asyncio.events._get_running_loop() is None:
                     request.skip("its test does not run on asyncio", "run the test on asyncio")
             try:
-                await _record(request, app, application, receive, send)
+                await _record(request, app, application, scope, receive, send)
             finally:
                 with request.guard():
                     request.route = _route(request.path, scope.get("path_params", {}))
@@ -56,16 +56,37 @@ def install() -> None:
 
 
 async def _record(
-    request: Request, app: Any, application: _Application, receive: Any, send: Any
+    request: Request,
+    app: Any,
+    application: Callable[..., Awaitable[None]],
+    scope: _Message,
+    receive: Any,
+    send: Any,
 ) -> None:
     if not request.is_wanted:
-        return await application(receive, send)
+        return await application(scope, receive, send)
 
-    def replay() -> Response:
-        again = functools.partial(_call_with_current_rows, app, application)
+    def replay(scope: _Message = scope) -> Response:
+        again = functools.partial(
+            _call_with_current_rows, app, functools.partial(application, scope)
+        )
         return _replay(again, "".join(request.hints["body"]).encode("latin-1"))
 
-    request.pause(replay)
+    def duplicate() -> Callable[[], Response]:
+        # Middleware changes the headers and the state in place.
+        copy = {
+            key: each.copy() if type(each) in (dict, list) else each for key, each in scope.items()
+        }
+        overrides = dict(getattr(app, "dependency_overrides", {}))
+
+        def replay_copy() -> Response:
+            # The test may since have overridden a dependency in order to act as another user.
+            app.dependency_overrides = overrides
+            return replay(copy)
+
+        return replay_copy
+
+    request.pause(replay, duplicate)
     # Reading the body before the application does could block. So the body is collected while the
     # application reads it, and the forked process gets it later through `hints`.
     body = request.hints["body"] = []
@@ -85,7 +106,7 @@ async def _record(
                     request.contents.headers += headers
         await send(message)
 
-    await application(receive_and_record, record_and_send)
+    await application(scope, receive_and_record, record_and_send)
     if request.status < _FIRST_ERROR_STATUS:
         with request.guard():
             await sqlalchemy.run_sync(lambda: sqlalchemy.record_unflushed(request))

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 
 from rowlock._scan import answers, locks, sources
 from rowlock._scan.guard import guard
-from rowlock._scan.recorder import Request, Response, databases, may_write, session
+from rowlock._scan.recorder import Forking, Request, Response, databases, may_write, session
 from rowlock._scan.sources import Source
 
 METHOD = "call"
@@ -60,6 +60,11 @@ _BREADTH_MAX = 1000
 # one test.
 _CALLS_PER_TEST = 16
 
+# A call may change its arguments, so the process has to fork before it, which is slower than most
+# calls. That stops for a function after this many of its forks were useless and none was useful. If
+# a race needs a later call after all, its test runs again.
+_USELESS_FORKS_MAX = 2
+
 # A reason for skipping a call, with its advice.
 _LOCKED_BY_TEST = (
     "the test takes a lock before it calls the function",
@@ -72,6 +77,9 @@ _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 frame: FrameType | None = None
 _running: Call | None = None
 _in_this_test: collections.Counter[object] = collections.Counter()
+# The number of useless forks for each function, and the functions that have had a useful one.
+_useless_forks: collections.Counter[str] = collections.Counter()
+_useful: set[str] = set()
 
 
 class Call(Request):
@@ -115,12 +123,26 @@ class Call(Request):
         # If an earlier call of the function has written, this one is recorded even if it does not
         # write. For example, a test pays an invoice twice, and the second call is rejected. The two
         # calls are then raced against each other.
-        self._follows_write = any(each.fork for each in earlier)
+        self._follows_write = any(each.state is not None for each in earlier)
 
     def needs_state(self, sql: str) -> bool:
-        return (self._follows_write or may_write(sql)) and super().needs_state(sql)
+        return self.is_wanted and self.state is None and (self._follows_write or may_write(sql))
 
-    def _find_database(self) -> None:
+    def _forks_beforehand(self, forking: Forking) -> bool:
+        is_promising = self.route in _useful or _useless_forks[self.route] < _USELESS_FORKS_MAX
+        return forking is Forking.ALL or (forking is not Forking.NONE and is_promising)
+
+    def judge_fork(self, *, has_raised: bool) -> None:
+        """Notes whether this call, which has ended, shows that its function is worth forks."""
+        if self._test and self._test.forking is Forking.AFFECTED and not self.functions:
+            _useless_forks[self.route] += 1
+        elif self.statements:
+            _useful.add(self.route)
+        elif not has_raised:
+            # A call that raises may only have rejected its arguments.
+            _useless_forks[self.route] += 1
+
+    def _find_database(self, *, forks_now: bool) -> None:
         """Does nothing, because the rows are read later, by the ORM that sends the first write."""
 
     def give_way(self) -> None:
@@ -251,6 +273,7 @@ def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
     with call.guard():
         for database in () if has_raised else databases:
             database.record_deferred_writes(call)
+    call.judge_fork(has_raised=has_raised)
     has_written = any(map(may_write, call.statements))
     if not has_written and call.state is None:
         abandon()
@@ -318,12 +341,7 @@ def _recognize(start: FrameType, caller: _Caller) -> Call | None:
     _in_this_test[key] += 1
     if _in_this_test[key] > _CALLS_PER_TEST:
         return None
-    call = Call(start, target, caller)
-    # Recording a call forks the process, which is slower than most calls. So only the functions
-    # that have written in the first run of the tests are recorded in later ones.
-    if session.writing_calls is not None and call.route not in session.writing_calls:
-        return None
-    return call
+    return Call(start, target, caller)
 
 
 class _Caller(NamedTuple):

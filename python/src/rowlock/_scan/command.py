@@ -16,7 +16,7 @@ from pathlib import Path
 from rowlock import RowlockError, find_binary
 from rowlock._scan import client, paused
 from rowlock._scan.recorder import session
-from rowlock._scan.recording import Remarks, save_calls
+from rowlock._scan.recording import Remarks
 
 _POLL_SECONDS = 0.01
 _START_SECONDS = 60
@@ -93,7 +93,7 @@ class Command:
         Args:
             remarks: The summary from each process that has run tests.
             runner: How messages refer to the program that has run the tests, such as "pytest".
-            invocation: How ``rowlock`` can start that program again; see `passes.invocation`.
+            invocation: How ``rowlock`` can start that program again; see `reruns.invocation`.
         """
         problems = sorted({problem for each in remarks for problem in each.problems})
         # If the tests use a web framework that cannot be recorded, the scan may still have raced
@@ -111,7 +111,6 @@ class Command:
             problem = None
             if problems or blind_spots:
                 problem = f"not all tests could be recorded; the output of {runner} says why"
-            save_calls(remarks, self.directory)
             end = {"problem": problem, "invocation": invocation, "edits": session.edits.message()}
             self._client.send({"type": "end", **end})
         except client.ScanError as error:

@@ -53,11 +53,8 @@ class Contents:
         for key, value in environ.items():
             if key.startswith("HTTP_"):
                 self.headers.append((key.removeprefix("HTTP_"), value))
-        # The test clients of Django and Flask keep the body in memory.
-        stream = environ.get("wsgi.input")
-        for each in [stream, *getattr(stream, "__dict__", {}).values()]:
-            if isinstance(each, io.BytesIO) and not each.closed:
-                self.bodies.append(each.getvalue())
+        if (body := _body_in_memory(environ)) is not None:
+            self.bodies.append(body)
 
     def add_settings(self, settings: Iterable[tuple[object, object]]) -> None:
         # A subclass of `str` could be a lazy string, whose use runs code of the application.
@@ -79,6 +76,21 @@ class Contents:
             "variables": sorted((_text(name), _text(value)) for name, value in variables),
             "choices": [_text(value) for value in self.choices],
         }
+
+
+def _body_in_memory(environ: Mapping[str, Any]) -> bytes | None:
+    # The test clients of Django and Flask keep the body in memory, unless it is very large.
+    stream = environ.get("wsgi.input")
+    for each in [stream, *getattr(stream, "__dict__", {}).values()]:
+        if isinstance(each, io.BytesIO) and not each.closed:
+            return each.getvalue()
+    return None
+
+
+def copy_wsgi(environ: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Copies the environment of a WSGI request, or returns None if that would consume its body."""
+    body = _body_in_memory(environ)
+    return None if body is None else {**environ, "wsgi.input": io.BytesIO(body)}
 
 
 def _text(value: object) -> str:

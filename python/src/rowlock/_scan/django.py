@@ -24,6 +24,7 @@ from django.apps import apps
 from django.conf import UserSettingsHolder, settings
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied
 from django.core.handlers.base import BaseHandler
+from django.core.handlers.wsgi import WSGIRequest
 from django.core.mail.backends import locmem
 from django.core.signals import got_request_exception
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -43,6 +44,7 @@ from rowlock._drivers import vendor_of
 from rowlock._scan import cache, calls, django_cache, locks
 from rowlock._scan.answers import MissingRow
 from rowlock._scan.calls import Call
+from rowlock._scan.contents import copy_wsgi
 from rowlock._scan.django_arguments import Arguments
 from rowlock._scan.guard import guard, text_of
 from rowlock._scan.paused import BODY_BYTES_MAX, report
@@ -109,7 +111,9 @@ def _handle(handler: Any, request: Any) -> Any:
     with Request() as recorded:
         with recorded.guard():
             recorded.identify(request.method, request.path)
-        recorded.pause(lambda: _replay(_get_response, handler, request))
+        recorded.pause(
+            lambda: _replay(_get_response, handler, request), lambda: _duplicate(handler, request)
+        )
         try:
             response = _get_response(handler, request)
             with recorded.guard():
@@ -143,6 +147,23 @@ async def _handle_async(handler: Any, request: Any) -> Any:
             return response
         finally:
             _describe(recorded, request)
+
+
+def _duplicate(handler: Any, request: Any) -> Callable[[], Response] | None:
+    """Returns a function that replays a copy of a request; see `Request.pause`."""
+    attributes = dict(vars(request))
+    # REST framework passes the test's own model objects, which the request may change.
+    is_forced = any(attributes.get(f"_force_auth_{each}") is not None for each in ("user", "token"))
+    if is_forced or type(request) is not WSGIRequest or not (environ := copy_wsgi(request.environ)):
+        return None
+
+    def replay() -> Response:
+        fresh = WSGIRequest(environ)
+        # The test client adds attributes, such as the one that turns off the check for CSRF.
+        vars(fresh).update(attributes | vars(fresh))
+        return _replay(_get_response, handler, fresh)
+
+    return replay
 
 
 def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any) -> Response:
@@ -342,9 +363,9 @@ def _record_statement(cursor: Any, sql: Any) -> None:
             ):
                 request.hints["is_atomic"] = True
                 request.lacks_transaction = not request.is_async
-            if (session.is_noting or isinstance(request, Call)) and request.needs_state(text):
+            if _orm.is_deferred(request) and request.needs_state(text):
                 request.read_state(_orm)
-                if not session.is_noting:
+                if isinstance(request, Call) and request.fork:
                     _orm.compare_arguments(request)
 
 
@@ -399,8 +420,8 @@ def _is_default_database(connection: Any) -> bool:
 
 class _Orm(Database):
     def __init__(self) -> None:
-        # The function call that was recorded last, and the entries that the caches had before it.
-        self._cached: tuple[Call | None, list[cache.Entry]] = None, []
+        # The latest request whose rows are read while it runs, and the caches' entries before it.
+        self._cached: tuple[Request | None, list[cache.Entry]] = None, []
         self._arguments = Arguments(())
 
     def vendor(self) -> str | None:
@@ -416,13 +437,25 @@ class _Orm(Database):
             raise Skip(f"a scan does not support {connection.display_name}", USE_OTHER_DATABASE)
         return _VENDORS[connection.vendor]
 
+    def defers(self, request: Request) -> bool:
+        if self.vendor() is None:
+            return False
+        self._copy_caches(request)
+        return True
+
+    def _copy_caches(self, request: Request) -> None:
+        # The database rows are read just before the first write. That would be too late for the
+        # caches, since the request may take a lock with `cache.add` before it writes.
+        self._cached = request, django_cache.entries(self.query)
+
+    def is_deferred(self, request: Request) -> bool:
+        return request is self._cached[0]
+
     def watch(self, call: Call) -> None:
-        if session.is_noting or not settings.configured or not call.is_wanted:
+        if not settings.configured or not call.is_wanted:
             return
         self._arguments = Arguments(call.objects())
-        # The database rows are read just before the first write. That would be too late for the
-        # caches, since the call may take a lock with `cache.add` before it writes.
-        self._cached = call, django_cache.entries(self.query)
+        self._copy_caches(call)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -544,7 +577,7 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        cached = self._cached[1] if request is self._cached[0] else django_cache.entries(self.query)
+        cached = self._cached[1] if self.is_deferred(request) else django_cache.entries(self.query)
         return cache.additions(target, cached, clock())
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:

@@ -29,7 +29,7 @@ from typing import Any
 # in which `socket` is the path of `rowlock`'s socket and `owner` is its process ID. If the tests
 # are to run on the code before a pull request, `moved` has the directories of the project and of
 # its copy.
-VARIABLE = "ROWLOCK_PASS"
+VARIABLE = "ROWLOCK_RERUN"
 
 # The Python installation, the virtual environment and this package. Imports from them are never
 # redirected to the copy of the project, even if they lie within the project's directory.

@@ -1,4 +1,4 @@
-"""A *paused fork*: a copy of the test process, made just before a request, that can replay it.
+"""A *paused fork*: a copy of the test process that can replay one request.
 
 A race executes the request many times. For each of those runs, ``rowlock`` asks the paused fork for
 a new child process, which starts with the settings and the mocks of the test.
@@ -55,7 +55,8 @@ from rowlock._sqlalchemy import instances
 # until all of them have exited.
 ALIVE = "alive"
 
-_CHECK_SECONDS = 0.1
+# How often an idle fork checks whether the scan has died. A fork that is no longer needed is woken.
+_CHECK_SECONDS = 2
 
 # A new fork sends this to the test process once it is ready. Any other data is an error message.
 _READY = b"\0"
@@ -174,7 +175,7 @@ def reap() -> None:
 
 
 class PausedFork:
-    """A copy of the test process that is made just before a request, and replays it on demand.
+    """A copy of the test process that replays one request on demand.
 
     Creating this object forks. The test process keeps it as a handle and goes on with the test,
     while the copy waits for ``rowlock`` and forks again for each replay.
@@ -238,6 +239,9 @@ class PausedFork:
     def stop(self) -> None:
         with contextlib.suppress(OSError):
             os.unlink(self.socket)
+            # Once the fork has been reaped, its ID may belong to another process.
+            if os.waitpid(self._pid, os.WNOHANG)[0] == 0:
+                os.kill(self._pid, signal.SIGKILL)
 
     def _is_needed(self) -> bool:
         try:
@@ -311,10 +315,10 @@ class PausedFork:
         asyncio.events._set_running_loop(None)
         with open(f"{self.socket}.hints", encoding="utf-8") as file:
             hints = json.load(file)
-        for name in hints["modules"]:
+        for name in hints.get("modules", ()):
             with contextlib.suppress(Exception):
                 importlib.import_module(name)
-        for pattern, flags in hints["patterns"]:
+        for pattern, flags in hints.get("patterns", ()):
             with contextlib.suppress(re.error, ValueError):
                 re.compile(pattern, flags)
         self._redirect = self._prepare(hints)

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from rowlock import RowlockError, _options
-from rowlock._scan import client, passes, support, tracing
+from rowlock._scan import client, reruns, support, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
-from rowlock._scan.recording import Recording, Remarks
+from rowlock._scan.recording import Recording, Remarks, resets_database
 
 # The `dest` names of pytest's options that select tests. They are dropped from the command that a
 # report suggests for repeating one test. `-m` is not dropped, since it may override an `-m` in
@@ -65,9 +65,9 @@ def register(config: pytest.Config) -> None:
     recording = Recording(config.getoption("rowlock_atomic_requests"), warn)
     repeated = [*lasting_arguments(config), "--rowlock-scan", *repeated]
     config.pluginmanager.register(_RecordingHooks(config, repeated, recording))
-    if later := passes.LaterPass.take():
+    if later := reruns.Rerun.take():
         recording.join(later.client)
-        config.pluginmanager.register(_LaterPassHooks(later, recording))
+        config.pluginmanager.register(_RerunHooks(later, recording))
     elif shared := getattr(config, "workerinput", {}).get("rowlock"):
         recording.join(client.Client(Path(shared[0]), shared[1]))
     else:
@@ -204,11 +204,15 @@ class _RecordingHooks:
             self._is_passing &= report.passed or is_skipped_subtest
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
-    def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, Any, None]:
+    def pytest_runtest_teardown(
+        self, item: pytest.Item, nextitem: object
+    ) -> Generator[None, Any, None]:
         with guard:
             self._recording.end_test(self._is_passing, lambda: self._describe(item))
             if self._recording.is_over:
                 item.session.shouldstop = "the scan needs no further tests"
+            elif nextitem is None or item.session.shouldfail or item.session.shouldstop:
+                self._recording.wait_for_races()
         yield
 
     def _describe(self, item: pytest.Item) -> dict[str, object]:
@@ -219,11 +223,17 @@ class _RecordingHooks:
         path = getattr(item, "path", None) or item.fspath
         file = os.path.relpath(path, self._config.invocation_params.dir)
         selector = "::".join([file, *item.nodeid.split("::")[1:]])
+        # pytest-django resets the database for a test with this fixture or this marker.
+        is_isolated = "_django_db_helper" in getattr(item, "fixturenames", ())
+        is_isolated |= bool(item.get_closest_marker("django_db"))
+        is_isolated |= resets_database(getattr(item, "cls", None))
         return {
             "command": shlex.join(["pytest", selector, *self._repeated]),
             "arguments": self._repeated,
             "selector": selector,
             "position": self._positions.get(item.nodeid, 0),
+            "total": len(self._positions),
+            "shared_file": None if is_isolated else file,
         }
 
     def pytest_sessionfinish(self) -> None:
@@ -238,8 +248,8 @@ class _RecordingHooks:
         session.client = session.test = None
 
 
-class _LaterPassHooks:
-    def __init__(self, later: passes.LaterPass, recording: Recording) -> None:
+class _RerunHooks:
+    def __init__(self, later: reruns.Rerun, recording: Recording) -> None:
         self._later, self._recording = later, recording
         self._has_run_tests = False
 
@@ -281,7 +291,7 @@ class _CommandHooks:
             raise pytest.UsageError(f"--rowlock-scan: {error}") from None
         # The tests may change the directory and `sys.argv`.
         words = _later_arguments(config, self._command.directory)
-        self._invocation = passes.invocation(words, config.invocation_params.dir)
+        self._invocation = reruns.invocation(words, config.invocation_params.dir)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
@@ -301,7 +311,7 @@ class _CommandHooks:
 
     @pytest.hookimpl(trylast=True)
     def pytest_unconfigure(self) -> None:
-        """Runs the races last of all, when the tests have released their databases and ports."""
+        """Ends the scan last of all, since a rerun needs the databases and ports of the tests."""
         if self._session is None:
             return
         terminal: Any = self._config.pluginmanager.get_plugin("terminalreporter")

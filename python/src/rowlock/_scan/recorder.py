@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import enum
 import functools
 import hashlib
 import itertools
@@ -71,6 +72,8 @@ _READING = (
     "SHOW",
     "PRAGMA",
 )
+
+_READING_METHODS = ("GET", "HEAD", "OPTIONS")
 
 # The reason and the advice for skipping a test's requests after an exception in the scan's code.
 HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
@@ -119,11 +122,18 @@ class Database:
         raise NotImplementedError
 
     def defers(self, request: Request) -> bool:
-        """Returns whether this adapter will read the rows at the request's first SQL statement.
+        """Returns whether this adapter will read the rows while the request is running.
 
-        It does so by calling `Request.read_state` itself. That suits an ORM without a default
-        connection, such as SQLAlchemy. This method is called only if `vendor` has returned None for
-        every adapter.
+        It does so by calling `Request.read_state` before the first statement for which
+        `Request.needs_state` is true. That suits an ORM without a default connection, such as
+        SQLAlchemy, and a request that will probably not be raced.
+        """
+        return False
+
+    def lends_objects(self) -> bool:
+        """Returns whether the next request may change model objects that the test has loaded.
+
+        A late fork would then replay the request with the changed objects.
         """
         return False
 
@@ -208,12 +218,25 @@ class Database:
         raise NotImplementedError
 
 
+class Forking(enum.Enum):
+    """The requests and calls of a test for which the process forks, so that they can be raced."""
+
+    ALL = enum.auto()
+    # All requests, and the calls of the functions that seem to use the database.
+    USEFUL = enum.auto()
+    # As few as possible, until a request runs a function that a pull request has changed, and
+    # writes. The requests up to that one then get late forks, and the test continues with `ALL`.
+    AFFECTED = enum.auto()
+    NONE = enum.auto()
+
+
 @dataclass
 class Test:
     """The running test."""
 
     file: str = ""
     function: CodeType | None = None
+    forking: Forking = Forking.ALL
     thread: int = field(default_factory=threading.get_ident)
     requests: list[Request] = field(default_factory=list)
     # Whether one of its requests has written files. Its races then have to finish before its
@@ -245,16 +268,9 @@ class Session:
         self.has_atomic_requests = False
         # Sentences for the end of the report.
         self.notes: set[str] = set()
-        # Whether this run of the tests only notes the SQL of each request. It then reads no rows
-        # and makes no forks, so its requests cannot be replayed.
-        self.is_noting = False
-        # The first three words of each write for which `rowlock` has already read the schema, such
-        # as "INSERT INTO account"; see `Request.needs_state`.
-        self.known_writes: set[str] = set()
+        # Whether the database may have stored routines, through which even a `SELECT` can write.
+        self.has_routines = True
         self.edits = Edits()
-        # The names of the functions that wrote when a test called them directly, in the first run
-        # of the tests. It is None during that run.
-        self.writing_calls: set[str] | None = None
         # Before Python 3.12, functions for `sys.setprofile`. `profile` detects the test's calls
         # into the application. `request_profile` replaces it during an HTTP request, and is
         # cheaper: it only detects functions that a pull request has changed, or is None.
@@ -283,6 +299,7 @@ _DEFAULTS = {
 _ROW_WRITERS = ("INSERT", "UPDATE")
 _mysql_sockets: dict[tuple[str, ...], list[str]] = {}
 
+_Replay = Callable[[], Response]
 _Self = TypeVar("_Self", bound="Request")
 
 _current: contextvars.ContextVar[Request | None] = contextvars.ContextVar("request", default=None)
@@ -312,6 +329,7 @@ class Request:
         state: The number by which ``rowlock`` refers to the rows before the request, once it has
             read them.
         fork: The copy of the test process from which the request is replayed.
+        is_late: Whether that copy was made after the request.
         reason: Why the request is skipped, or None if it can be raced.
         advice: What the user can do about that reason.
     """
@@ -335,11 +353,14 @@ class Request:
         self.functions: set[str] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
+        self.is_late = False
         self.reason: str | None = None
         self.advice: str | None = None
         self.is_recording = False
         self._on_any_thread = on_any_thread
         self._written_bytes: int | None = None
+        # The function with which a late fork would replay the request.
+        self._late_replay: _Replay | None = None
         self._writes_read: set[str] = set()
         self._test: Test | None = None
         self._frame: FrameType | None = None
@@ -395,15 +416,34 @@ class Request:
 
     def _end(self, test: Test) -> None:
         self.contents.add_environment()
-        if self.fork is None:
+        if not self.statements or self.reason:
+            if self.fork:
+                with paused.unmocked():
+                    self.discard()
             return
-        with paused.unmocked():
-            if self.statements and not self.reason:
-                before, after = self._written_bytes, paused.written_bytes()
-                test.has_changed_files |= before is None or after is None or after > before
+        if self.fork:
+            with paused.unmocked():
                 self.hints.update(self.fork.loaded_since())
-            else:
-                self.discard()
+        if self.state is not None and (self.fork or self._late_replay):
+            before, after = self._written_bytes, paused.written_bytes()
+            test.has_changed_files |= before is None or after is None or after > before
+        if test.forking is Forking.AFFECTED and self.functions:
+            if session.has_routines or any(map(may_write, self.statements)):
+                test.forking = Forking.ALL
+                for request in reversed(test.requests):
+                    request._fork_late(self)
+
+    def _fork_late(self, latest: Request) -> None:
+        """Forks for this request after the request `latest` has ended, which may be this one."""
+        # The test may have removed a mock or changed a setting since. If `rowlock` then needs this
+        # request, it runs the test again.
+        is_current = self is latest or (
+            self.environment == latest.environment and not self.mock_calls
+        )
+        if self._late_replay and self.is_wanted and self.state is not None and is_current:
+            with self.guard():
+                self._fork(self._late_replay)
+                self.is_late = True
 
     def give_way(self) -> None:
         """Is called if another request begins while this one is running. `Call` overrides it."""
@@ -411,19 +451,12 @@ class Request:
     def needs_state(self, sql: str) -> bool:
         """Returns whether the adapter has to call `read_state` before it sends this statement.
 
-        When a request is recorded for replay, that is so until its rows have been read once.
-
-        When the tests are run only to note their SQL, ``rowlock`` needs just the schema. That is
-        read at the first statement, and again for each write whose first three words are new, such
-        as ``INSERT INTO account``, since its table may have been created in the meantime.
+        Until its first write, a request has not changed the rows. So they are read earlier only if
+        the request may be raced even if it does not write, as the partner of another request.
         """
-        if not session.is_noting:
-            return self.is_wanted and self.state is None
-        beginning = " ".join(sql.split(maxsplit=3)[:3]) if may_write(sql) else ""
-        if not self.is_wanted or beginning in session.known_writes:
-            return False
-        session.known_writes.add(beginning)
-        return self.state is None
+        may_be_raced = self.fork or (self.functions and self.method not in _READING_METHODS)
+        is_due = bool(may_be_raced) or session.has_routines or may_write(sql)
+        return self.is_wanted and self.state is None and is_due
 
     @property
     def is_wanted(self) -> bool:
@@ -435,23 +468,28 @@ class Request:
         """The adapter of the ORM through which the rows were read. It is set by `read_state`."""
         return databases[int(self.hints["database"])]
 
-    def pause(self, replay: Callable[[], Response]) -> None:
+    def pause(
+        self, replay: _Replay, duplicate: Callable[[], _Replay | None] = lambda: None
+    ) -> None:
         """Captures the database rows and forks the process, so that the request can be replayed.
 
         Call it just before the request, on a thread on which `Database.query` can run. It returns
-        in the test process only. An adapter may postpone the reading of the rows, and nothing is
-        captured in a run of the tests that only notes their SQL.
+        in the test process only. An adapter may postpone the reading of the rows.
 
         `replay` sends the request again. It is called once for each run of a race, in a child of
         the fork. There it is the only thread, has the context variables and the mocks of this
         moment, and has no running event loop. If it raises an exception, the response is a 500.
+
+        `duplicate` copies the request's input, and returns a function like `replay` that sends the
+        copy. The fork can then wait until the request is known to be needed. It returns None if the
+        input has objects that cannot be copied.
         """
         if not self.is_wanted:
             return
         self.is_recording = False
         try:
             with self.guard():
-                self._pause(replay)
+                self._pause(replay, duplicate)
         except BaseException:
             # An interruption closes the connection to `rowlock`, which then forgets the rows that
             # it has read for this test's earlier requests.
@@ -461,25 +499,38 @@ class Request:
         finally:
             self.is_recording = True
 
-    def _pause(self, replay: Callable[[], Response]) -> None:
-        client, test = session.client, self._test
-        if client is None or test is None:
+    def _pause(self, replay: _Replay, duplicate: Callable[[], _Replay | None]) -> None:
+        if session.client is None or self._test is None:
             raise Skip("the scan has stopped")
-        if sum(type(each) is type(self) for each in test.requests if each.fork) >= _FORKS_MAX:
-            raise Skip(
-                f"a scan records only the first {_FORKS_MAX} requests and the first {_FORKS_MAX} "
-                "direct calls of a test",
-                "split the test",
-            )
         # pyfakefs replaces `os` in every module. A fork needs real files for its imports.
         if type(os) is not ModuleType:
             raise Skip(
                 "its test has a fake file system",
                 "add a test that runs the same code on the real file system",
             )
-        self._find_database()
-        if session.is_noting:
-            return
+        forking = self._test.forking
+        if forking is Forking.AFFECTED and not any(each.lends_objects() for each in databases):
+            self._late_replay = duplicate()
+        forks_now = self._forks_beforehand(forking)
+        self._find_database(forks_now=forks_now)
+        if forks_now:
+            self._fork(replay)
+        if forks_now or self._late_replay:
+            self._written_bytes = paused.written_bytes()
+
+    def _forks_beforehand(self, forking: Forking) -> bool:
+        return forking is not Forking.NONE and self._late_replay is None
+
+    def _fork(self, replay: _Replay) -> None:
+        client, test = session.client, self._test
+        if client is None or test is None:
+            raise Skip("the scan has stopped")
+        if sum(type(each) is type(self) for each in test.requests if each.fork) >= _FORKS_MAX:
+            raise Skip(
+                f"a scan records only {_FORKS_MAX} requests and {_FORKS_MAX} direct calls of a "
+                "test",
+                "split the test",
+            )
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints
@@ -490,7 +541,6 @@ class Request:
         # This connects to `rowlock`, whose greeting has the seccomp filter that the fork needs.
         client.target()
         self.fork = PausedFork(client, prepare, replay)
-        self._written_bytes = paused.written_bytes()
         with paused.unmocked():
             for path in _inherited.large_files():
                 session.notes.add(
@@ -498,11 +548,9 @@ class Request:
                     "16 MiB. If the application needs that file, make it smaller."
                 )
 
-    def _find_database(self) -> None:
+    def _find_database(self, *, forks_now: bool) -> None:
         if database := next((each for each in databases if each.vendor()), None):
-            if session.is_noting:
-                self.environment = ascii([database.caches(), database.overrides()])
-            else:
+            if forks_now or not database.defers(self):
                 self.read_state(database)
         elif not any(each.defers(self) for each in databases):
             raise Skip(
@@ -531,12 +579,12 @@ class Request:
         with paused.unmocked():
             if self.state is None:
                 self.hints["database"] = databases.index(database)
-                if not session.is_noting:
-                    self.clock_and_caches = _digest([minute, database.caches()])
-                    self.environment = _digest([self.clock_and_caches, database.overrides()])
+                self.clock_and_caches = _digest([minute, database.caches()])
+                self.environment = _digest([self.clock_and_caches, database.overrides()])
             target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
             message = {"type": "state", "database": vendor, **database.additions(target, self)}
-            self.state = client.send({**message, "addresses": _addresses(database)}, answer)
+            addressed = {**message, "addresses": _addresses(database)}
+            self.state, session.has_routines = client.send(addressed, answer)
         self.hints["target"] = target
 
     def read_result(self, database: Database) -> None:
@@ -544,10 +592,10 @@ class Request:
 
         ``rowlock`` uses them to avoid suggesting a fix that valid data would violate, such as a
         unique index. The rows are read again only after a write with a new text, so a loop of
-        commits does not repeat the work.
+        commits does not repeat the work. They are not read for a request that will not be raced.
         """
         writes = {sql for sql in self.statements if sql.lstrip()[:6].upper() in _ROW_WRITERS}
-        if session.is_noting or self.state is None or writes <= self._writes_read:
+        if not (self.fork or self.functions) or self.state is None or writes <= self._writes_read:
             return
         self._writes_read = writes
         before, was_recording, self.is_recording = self.state, self.is_recording, False
@@ -602,6 +650,7 @@ class Request:
             "contents": self.contents.message(),
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
+            "is_late": self.is_late,
             "functions": sorted(self.functions),
             "locks": self.locks.message(),
             "redis_lock": self.redis_keys.lock and self.redis_keys.lock._asdict(),

@@ -5,18 +5,16 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
-import json
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from rowlock._scan import calls, mocks, paused, support, tracing
+from rowlock._scan import calls, mocks, paused, sources, support, tracing
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.edits import Edits
 from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
-from rowlock._scan.recorder import HOOK_FAILED, Test, session
+from rowlock._scan.recorder import HOOK_FAILED, Forking, Test, session
 
 # The modules of this package that hook into a library, each with a module of that library. The
 # hooks are installed once the tests have imported that module.
@@ -30,7 +28,6 @@ _ADAPTERS = {
     "redis": "redis",
 }
 
-_CALLS = "calls.json"
 _PROFILER = (
     "a profiler is running, so the scan cannot tell which requests run the changed functions; run "
     "the tests without the profiler"
@@ -50,7 +47,6 @@ class Remarks(NamedTuple):
         has_used_client: Whether an HTTP request was recorded, and not only direct calls.
         blind_spot: The message to print if no process has recorded an HTTP request. It is empty
             unless the tests seem to use a web framework that a scan cannot record.
-        writing_calls: The names of the functions that wrote when a test called them directly.
     """
 
     problems: list[str]
@@ -60,17 +56,6 @@ class Remarks(NamedTuple):
     obstacle: str
     has_used_client: bool
     blind_spot: str
-    writing_calls: Sequence[str] = ()
-
-
-def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
-    """Saves which directly called functions write.
-
-    It combines the results of all processes of the first run of the tests. The processes that run
-    tests again read the file in `Recording.join`.
-    """
-    writing = [route for each in remarks for route in each.writing_calls]
-    (directory / _CALLS).write_text(json.dumps(writing), encoding="utf-8")
 
 
 class Recording:
@@ -80,8 +65,6 @@ class Recording:
 
     Attributes:
         tests: The names of the tests that this process is to run, in order, or None to run all.
-        is_over: Whether ``rowlock`` needs no further tests, so that this process can stop early. It
-            is never set in the user's own run of the tests.
     """
 
     def __init__(self, has_atomic_requests: bool, warn: Callable[[str], None]) -> None:
@@ -98,11 +81,10 @@ class Recording:
         self._failures: dict[Failure, tuple[str, list[str]]] = {}
         self._unsupported: list[str] = []
         self.tests: list[str] | None = None
-        self.is_over = False
-        # The names of the tests whose requests are to be recorded, or None for all tests.
-        self._wanted: set[str] | None = None
+        self._is_enabled = True
+        # The requests for which `rowlock` wants forks; see `Forked` in its module `suite`.
+        self._forked: str | dict[str, list[str]] = "all"
         self._is_base = False
-        self._writing_calls: set[str] = set()
         session.has_atomic_requests = has_atomic_requests
         paused.remember_originals()
         paused.track_generators()
@@ -110,25 +92,32 @@ class Recording:
 
     def join(self, client: Client) -> None:
         """Connects to ``rowlock``, and learns from it which tests to run and what to record."""
-        session.client, self._wanted = client, set()
+        session.client, self._is_enabled = client, False
         # If the connection fails, the client stores the reason, and `finish` reports it.
         with guard, contextlib.suppress(ScanError):
             greeting = client.greeting()
             self.tests, self._is_base = greeting["tests"], greeting["is_base"]
-            session.is_noting = greeting["recorded"] is None
+            self._forked = greeting["forked"]
             session.edits = Edits(greeting["changed"] or ())
-            if not session.is_noting:
-                self._wanted = set(greeting["recorded"])
-                saved = json.loads((client.directory / _CALLS).read_bytes())
-                session.writing_calls = set(saved)
-            elif greeting["changed"] is None or session.edits:
-                self._wanted = None
+            self._is_enabled = greeting["changed"] is None or bool(session.edits)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether ``rowlock`` has started this process and has died, so that the tests can stop."""
+        return self.tests is not None and bool(session.client and session.client.failure)
+
+    def _forking(self, name: str) -> Forking:
+        if isinstance(self._forked, dict):
+            return Forking.ALL if name in self._forked["tests"] else Forking.NONE
+        if self._forked == "all":
+            return Forking.USEFUL
+        return Forking.AFFECTED if session.edits.lines or session.edits.constants else Forking.NONE
 
     def begin_test(self, name: str, function: Any) -> None:
         """Starts to record a test, if its requests are needed. Call it before the test's setup."""
         self._note_failures(None)
         self._test_name = name
-        if self._wanted is not None and name not in self._wanted:
+        if not self._is_enabled:
             return
         if self._has_imported_orm is None:
             self._has_imported_orm = support.import_orm()
@@ -139,7 +128,7 @@ class Recording:
         # A doctest, for example, has no function.
         with contextlib.suppress(AttributeError, ValueError):
             code = inspect.unwrap(function).__code__
-        session.test = Test(code.co_filename if code else "", code)
+        session.test = Test(code.co_filename if code else "", code, self._forking(name))
 
     def end_test(self, has_passed: bool, origin: Callable[[], Mapping[str, object]]) -> None:
         """Stops recording the current test, and sends its requests to ``rowlock``.
@@ -158,6 +147,12 @@ class Recording:
         # requests, which it gets only if the test has passed. Otherwise the message is dropped.
         self._note_failures(self._test_name, may_quote=has_passed)
         self._test_name = "a test"
+
+    def wait_for_races(self) -> None:
+        """Lets ``rowlock`` run all waiting races. Call it before the teardown of the last test."""
+        if session.client:
+            with contextlib.suppress(ScanError):
+                session.client.send({"type": "last"})
 
     def _note_failures(self, test: str | None, *, may_quote: bool = True) -> None:
         for failure, message in take_failures().items():
@@ -192,9 +187,6 @@ class Recording:
         for request in requests:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
-            if session.is_noting:
-                if isinstance(request, calls.Call):
-                    self._writing_calls.add(request.route)
         message = {
             "type": "test",
             "name": self._test_name,
@@ -204,17 +196,13 @@ class Recording:
             "waits": test.has_changed_files,
             "requests": [request.message() for request in requests],
         }
-        # `is_over` is set before sending, so that a repeated run of the tests stops if `send`
-        # raises because `rowlock` is gone. The reply says whether further tests are needed.
-        self.is_over = self.tests is not None
-        self.is_over &= not session.client.send(message)
+        session.client.send(message)
 
     def install_adapters(self) -> None:
         """Installs the adapters for the libraries that have been imported so far."""
-        if self._wanted == set():
+        if not self._is_enabled:
             return
-        if not session.is_noting:
-            mocks.install()
+        mocks.install()
         for name, module in list(self._adapters.items()):
             if module not in sys.modules:
                 continue
@@ -243,9 +231,15 @@ class Recording:
                 self._has_tests, self._has_requests, bool(self._has_imported_orm)
             )
         seen = self._has_tests, self._has_requests, self._has_statements
-        blind_spot = support.unrecorded_framework() if self._wanted is None else ""
-        known_calls = sorted(self._writing_calls)
-        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, known_calls)
+        blind_spot = support.unrecorded_framework() if self._is_enabled else ""
+        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot)
+
+
+def resets_database(test_class: object) -> bool:
+    """Returns whether a class of tests is one for which Django resets the rows after each test."""
+    return isinstance(test_class, type) and sources.inherits(
+        test_class, "django.test.testcases", "SimpleTestCase"
+    )
 
 
 def _problem(failure: Failure, message: str, tests: list[str]) -> str:

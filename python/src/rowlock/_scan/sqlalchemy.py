@@ -147,6 +147,9 @@ class _Adapter(Database):
         }
         return True
 
+    def lends_objects(self) -> bool:
+        return any(session.identity_map or session._new for session in _sessions())
+
     def watch(self, call: Call) -> None:
         self.defers(call)
         objects = list(call.objects())
@@ -171,9 +174,8 @@ class _Adapter(Database):
                 # The rows of an asynchronous session can be read only while it sends a statement.
                 call.skip(*_UNFLUSHED_ASYNC)
                 self._record_changes(call, changed)
-        # The rest matters only for a race, and may search the heap. A call is never raced from a
-        # run of the tests that only notes their SQL.
-        if self._commits_call or recorder.session.is_noting:
+        # The rest matters only for a race, and may search the heap.
+        if self._commits_call or not call.fork:
             return
         is_open = any(each.is_active for each in self._written_in)
         if len(call.statements) > sent or (is_open and not _has_replaced_commit()):
@@ -226,10 +228,6 @@ class _Adapter(Database):
         self, connection: Any, cursor: Any, sql: str, _: object, context: Any, __: object
     ) -> None:
         with guard:
-            if getattr(context, "isddl", False):
-                # The schema has to be read again, since each test may create different tables under
-                # the same names.
-                recorder.session.known_writes.clear()
             query = getattr(getattr(context, "compiled", None), "statement", None)
             is_locking = getattr(query, "_for_update_arg", None) is not None
             if is_locking and connection.dialect.name == "sqlite":

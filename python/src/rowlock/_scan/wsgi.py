@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any
 
 from rowlock._scan import sqlalchemy
+from rowlock._scan.contents import copy_wsgi
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Request, Response
 
@@ -29,7 +30,9 @@ def install() -> None:
                 request.identify(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", ""))
             if not request.is_wanted:
                 return original(app, environ, start_response)
-            request.pause(lambda: _replay(original, app, environ))
+            request.pause(
+                lambda: _replay(original, app, environ), lambda: _duplicate(original, app, environ)
+            )
             with request.guard():
                 request.contents.add_wsgi(environ)
                 request.contents.add_settings(app.config.items())
@@ -62,6 +65,19 @@ def install() -> None:
 
     flask.Flask.__call__ = call
     flask.Flask.preprocess_request = note_route
+
+
+def _duplicate(
+    call: Callable[..., Any], app: Any, environ: dict[str, Any]
+) -> Callable[[], Response] | None:
+    """Returns a function that replays a copy of a request; see `Request.pause`."""
+    # A context that outlives the request keeps the values in `g`, such as the current user.
+    is_preserved = "werkzeug.debug.preserve_context" in environ or environ.get(
+        "flask._preserve_context"
+    )
+    if is_preserved or sys.modules["flask"].has_app_context() or not (copy := copy_wsgi(environ)):
+        return None
+    return lambda: _replay(call, app, copy)
 
 
 def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Response:

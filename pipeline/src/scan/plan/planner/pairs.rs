@@ -17,11 +17,13 @@ use rowlock_program::shell_word;
 use rowlock_real::proxy::Swap;
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Opponent, Race};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::start::{self, Contents};
 use super::{Candidate, identity, owns, race};
 use crate::scan::options::ScanOptions;
-use crate::scan::request::capture::{Impact, Origin};
+use crate::scan::plan::queue::FORKS_MAX;
+use crate::scan::request::capture::{Impact, NoteId, Origin};
 use crate::scan::request::spec::RaceSpec;
 use crate::scan::rows::generated::keep_secrets;
 use crate::scan::rows::shape::Usage;
@@ -40,11 +42,6 @@ const PAIRS_OF_ONE_ROUTE: usize = 3;
 /// to race them against requests of later tests. The kept requests differ in their rows or their
 /// settings.
 const KEPT_ALIKE_MAX: usize = 4;
-
-/// The maximum total number of requests that are kept in order to race them against requests of
-/// later tests. Each may keep a paused process alive, so this limits the memory of a scan. The
-/// report says if it was exceeded.
-pub(super) const KEPT_MAX: usize = 200;
 
 /// In a scan of a pull request, the maximum number of pairs from two tests in which neither request
 /// goes to a changed route.
@@ -77,6 +74,11 @@ enum Start {
 /// A key that is equal for similar races between two different requests. It has a description of
 /// each request, and the choice of initial rows.
 type Kind = ([String; 2], Start);
+
+/// Returns the text whose hash is the [identity](Race::identity) of the races of a kind.
+fn identity_of(kind: &Kind) -> String {
+    format!("{kind:?}")
+}
 
 /// A request that has changed rows, and is kept so that it can race against a request of a later
 /// test.
@@ -114,7 +116,7 @@ impl Kept {
 /// Plans the races between two different requests (*pairs*). It remembers which have been planned,
 /// and keeps requests so that they can race against those of later tests.
 #[derive(Debug, Default)]
-pub(super) struct Pairs {
+pub(crate) struct Pairs {
     is_thorough: bool,
     shard: Option<Shard>,
     /// The requests of the current test.
@@ -127,7 +129,7 @@ pub(super) struct Pairs {
     /// [fingerprint](State::fingerprint), since parsing is slow.
     contents: BTreeMap<u64, Weak<Contents>>,
     /// The number of HTTP requests that are no longer kept for races against later tests, because
-    /// [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`] was exceeded.
+    /// [`KEPT_ALIKE_MAX`] or [`FORKS_MAX`] was exceeded.
     dropped_requests: u64,
     /// The number of direct calls that are no longer kept, for the same reasons.
     dropped_calls: u64,
@@ -180,9 +182,13 @@ impl Candidate {
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
         let ours = &self.usage;
         let theirs = &other.usage;
+        // The clock of a request is unknown unless its rows were read.
+        let may_share_clock = self.request.clock_and_caches == other.request.clock_and_caches
+            || self.request.lacks_fork()
+            || other.request.lacks_fork();
         (!ours.written.is_disjoint(&theirs.touched) || !theirs.written.is_disjoint(&ours.touched))
             && (self.is_selected() || other.is_selected())
-            && self.request.clock_and_caches == other.request.clock_and_caches
+            && may_share_clock
             && (is_thorough || self.is_worth_racing(other))
     }
 
@@ -261,6 +267,7 @@ impl Pairs {
     pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<RaceSpec> {
         let candidate = Arc::new(candidate);
         let Ok(replay) = &candidate.request.replay else {
+            self.current.push(candidate);
             return Vec::new();
         };
         let mut specs = self.within_test(test, &candidate);
@@ -289,8 +296,8 @@ impl Pairs {
         specs
     }
 
-    /// Ends a test, and keeps its requests for races against those of later tests. If that exceeds
-    /// a limit, the oldest requests for which a similar later one exists are evicted first.
+    /// Ends a test, and keeps its requests for races against those of later tests. If too many of
+    /// them are similar, the oldest is evicted.
     pub(super) fn end_test(&mut self) {
         self.current.clear();
         for new in std::mem::take(&mut self.fresh) {
@@ -308,14 +315,61 @@ impl Pairs {
             }
             self.kept.push(new);
         }
-        while self.kept.len() > KEPT_MAX {
-            let is_repeated = |at: &usize| {
-                let mut later = self.kept[at + 1..].iter();
-                later.any(|other| other.identity == self.kept[*at].identity)
-            };
-            let oldest = (0..self.kept.len()).find(is_repeated).unwrap_or(0);
-            self.evict(oldest);
+    }
+
+    /// Evicts a kept request whose fork no race needs, and returns whether there was one. The oldest
+    /// requests for which a similar later one exists are evicted first.
+    pub(crate) fn release_fork(&mut self) -> bool {
+        let is_idle = |at: &usize| Arc::strong_count(&self.kept[*at].candidate.request) == 1;
+        let is_unique = |at: &usize| {
+            let mut later = self.kept[at + 1..].iter();
+            later.all(|other| other.identity != self.kept[*at].identity)
+        };
+        let oldest = (0..self.kept.len()).filter(is_idle).min_by_key(is_unique);
+        oldest.map(|at| self.evict(at)).is_some()
+    }
+
+    /// Drops the kept requests of the tests with these names, which are about to send them again.
+    pub(crate) fn forget_tests(&mut self, names: &BTreeSet<&str>) {
+        self.kept.retain(|kept| !names.contains(&*kept.test.name));
+    }
+
+    /// Stops counting a race as planned, if it is a pair.
+    pub(super) fn withdraw(&mut self, race: &Race) {
+        if let Some(kinds) = self.planned.get_mut(&race.routes.iter().cloned().collect()) {
+            kinds.retain(|kind, count| {
+                *count -= usize::from(xxh3_64(identity_of(kind).as_bytes()) == race.identity);
+                *count > 0
+            });
         }
+    }
+
+    /// Returns the new pairs that a request would form within its test, if no fork were missing.
+    /// Each has the identity of its race, and its writing requests.
+    pub(super) fn missed(&self, second: &Candidate) -> Vec<(u64, Vec<NoteId>)> {
+        let mut missed = Vec::new();
+        for first in self.partners(second) {
+            let requests = [&first.request, &second.request];
+            let kind = (
+                [first.describe(second), second.describe(&first)],
+                Start::BeforeFirst,
+            );
+            let planned = self.planned.get(&first.routes(second));
+            if requests.iter().any(|request| request.lacks_fork())
+                && !planned.is_some_and(|kinds| kinds.contains_key(&kind))
+            {
+                let notes = requests.iter().filter_map(|request| request.role.note);
+                missed.push((xxh3_64(identity_of(&kind).as_bytes()), notes.collect()));
+            }
+        }
+        missed
+    }
+
+    /// Returns the earlier requests of the current test that race against `second`, the latest first.
+    fn partners(&self, second: &Candidate) -> Vec<Arc<Candidate>> {
+        let earlier = self.current.iter().rev();
+        let partners = earlier.filter(|first| first.may_race(second, self.is_thorough));
+        partners.take(WINDOW).cloned().collect()
     }
 
     /// Removes the kept request with the index `at`, and counts it for the report.
@@ -329,11 +383,11 @@ impl Pairs {
 
     fn within_test(&mut self, test: &Origin, second: &Candidate) -> Vec<RaceSpec> {
         let is_thorough = self.is_thorough;
-        let earlier = self.current.iter();
-        let partners = earlier.filter(|first| first.may_race(second, is_thorough));
-        let partners = Vec::from_iter(partners.cloned());
         let mut specs = Vec::new();
-        for (distance, first) in partners.iter().rev().take(WINDOW).enumerate() {
+        for (distance, first) in self.partners(second).iter().enumerate() {
+            if first.request.lacks_fork() {
+                continue;
+            }
             let has_one_route = first.has_route_of(second);
             let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
             // The second request may use a result of the first, such as the link in an email, and
@@ -476,7 +530,7 @@ impl Pairs {
         let [first, second] = proposal.requests;
         let parts = [first.describe(second), second.describe(first)];
         let kind = (parts, proposal.start);
-        let identity = format!("{kind:?}");
+        let identity = identity_of(&kind);
         let kinds = self.planned.entry(first.routes(second)).or_default();
         let count = kinds.entry(kind).or_default();
         if *count >= limit && !self.is_thorough {
@@ -536,8 +590,8 @@ impl Pairs {
         let dropped = (!counts.is_empty()).then(|| {
             format!(
                 "Not raced against the requests of later tests: {}, because the scan keeps at \
-                 most {KEPT_ALIKE_MAX} similar ones for that purpose, and {KEPT_MAX} in all. \
-                 To race them, scan fewer tests or routes at a time.",
+                 most {KEPT_ALIKE_MAX} similar ones for that purpose, and {FORKS_MAX} copies of \
+                 the test process in all. To race them, scan fewer tests or routes at a time.",
                 counts.join(" and ")
             )
         });

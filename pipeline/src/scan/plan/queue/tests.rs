@@ -12,7 +12,6 @@ use super::*;
 use crate::input::default_versions;
 use crate::run::Case;
 use crate::run::suite::SelectedCase;
-use crate::scan::options::ScanOptions;
 use crate::scan::plan::planner::Planner;
 use crate::scan::plan::planner::tests::{BUY, test};
 use crate::scan::request::capture::{Handler, Impact};
@@ -65,6 +64,7 @@ pub(crate) fn work(name: &str) -> Work {
     }
     Work::Probe(ProbeSpec {
         spec,
+        key: 0,
         is_raced: true,
         values: Vec::new(),
     })
@@ -106,15 +106,37 @@ fn unfinished() -> RaceReport {
 }
 
 fn name(work: &Work) -> String {
-    let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = work;
-    spec.requests[0].route.clone()
+    work.spec().requests[0].route.clone()
 }
 
-fn queue(budget: Option<Duration>, wait: Wait, names: &str) -> Queue {
-    let mut queue = Queue::new(budget);
-    queue.order = Order::CopiesFirst;
-    queue.add(names.split_whitespace().map(work), wait);
+fn add(queue: &mut Queue, names: &str, waits: bool) -> Range<Position> {
+    let work = Vec::from_iter(names.split_whitespace().map(work));
+    let forks = work
+        .iter()
+        .filter_map(|work| work.spec().requests[0].fork());
+    let forks = forks.map(Arc::downgrade).collect();
+    queue.add(work, forks, waits)
+}
+
+/// Returns a queue with this work, after the last test.
+fn queue(budget: Option<Duration>, names: &str) -> Queue {
+    let mut queue = Queue {
+        budget,
+        is_draining: true,
+        ..Queue::default()
+    };
+    add(&mut queue, names, false);
     queue
+}
+
+/// Returns a queue with this work, after the first of four tests.
+fn early_queue(budget: Option<Duration>, names: &str) -> Queue {
+    Queue {
+        is_draining: false,
+        tests_done: 1,
+        tests_left: 3,
+        ..queue(budget, names)
+    }
 }
 
 fn cancelled(queue: &Queue) -> Vec<String> {
@@ -157,34 +179,24 @@ fn order(mut queue: Queue) -> String {
 
 #[test]
 fn without_brief_searches_each_race_runs_once() {
-    let wide = "slow racy pair limit probe limit-done done";
-    for (budget, kind, expected) in [
-        (None, Order::CopiesFirst, wide),
-        (
-            BUDGET,
-            Order::AsPlanned,
-            "limit pair slow probe limit-done done racy",
-        ),
-    ] {
-        let mut queue = Queue::new(budget);
-        queue.order = kind;
-        queue.add(
-            "limit pair slow probe racy".split(' ').map(work),
-            Wait::Never,
-        );
-        assert_eq!(order(queue), expected);
-    }
+    assert_eq!(
+        order(queue(None, "limit pair slow probe racy")),
+        "slow racy pair limit probe limit-done done"
+    );
 }
 
 #[test]
 fn the_requests_of_one_test_race_in_the_order_of_their_ranks() {
     let ranked = [("a", usize::MAX), ("b", 1), ("c", 0)].map(|(name, rank)| {
         let mut spec = spec(name);
-        std::sync::Arc::make_mut(&mut spec.requests[0]).role.rank = Some(rank);
+        std::sync::Arc::make_mut(&mut spec.requests[0]).role.rank = Some(Rank {
+            number: rank,
+            ..Rank::default()
+        });
         Work::Race(spec)
     });
-    let mut queue = queue(None, Wait::Never, "pair");
-    queue.add(ranked.into_iter(), Wait::Never);
+    let mut queue = queue(None, "pair");
+    queue.add(ranked.into(), Vec::new(), false);
     assert_eq!(order(queue), "c b a pair");
 }
 
@@ -207,23 +219,13 @@ fn with_a_budget_the_most_useful_work_runs_first() {
             "a? a limit probe1 limit-done done probe2 limit-done done",
         ),
     ] {
-        assert_eq!(order(queue(BUDGET, Wait::ForStart, planned)), expected);
+        assert_eq!(order(queue(BUDGET, planned)), expected);
     }
 }
 
 #[test]
-fn all_work_of_a_test_that_cannot_wait_is_urgent() {
-    let mut queue = queue(BUDGET, Wait::Never, "pair1");
-    queue.add(["pair2", "probe", "a"].map(work).into_iter(), Wait::ForEnd);
-    assert_eq!(
-        order(queue),
-        "a? pair2? probe limit-done? done? a pair2 pair1"
-    );
-}
-
-#[test]
 fn a_changed_route_is_raced_and_probed_first_and_with_the_whole_budget() {
-    let planned = |names| queue(BUDGET, Wait::ForStart, names);
+    let planned = |names| queue(BUDGET, names);
     assert_eq!(
         order(planned("pair-changed a changed probe-changed")),
         "changed probe-changed limit-done done a? a pair-changed"
@@ -234,22 +236,62 @@ fn a_changed_route_is_raced_and_probed_first_and_with_the_whole_budget() {
 }
 
 #[test]
-fn only_so_many_races_that_hold_a_process_get_a_second_search() {
-    let names = "a ".repeat(MAX_RESUMED + 1) + "command";
-    let mut queue = queue(BUDGET, Wait::Never, &names);
+fn too_many_forks_make_the_best_races_run_until_one_is_free() {
     let now = Instant::now();
-    for name in names.split(' ') {
-        let assignment = queue.start(now).unwrap().1;
-        queue.end_race(assignment, spec(name), &unfinished(), now);
+    let mut queue = early_queue(None, &"pair ".repeat(FORKS_MAX));
+    assert!(queue.start(now).is_none());
+    let added = add(&mut queue, "a", false);
+    let (work, assignment) = queue.start(now).unwrap();
+    assert!(name(&work) == "a" && queue.blocks_test(&added, now));
+    drop(work);
+    queue.end(assignment, now);
+    assert!(!queue.blocks_test(&added, now) && queue.start(now).is_none());
+}
+
+#[test]
+fn beyond_the_share_of_the_finished_tests_the_least_useful_work_is_dropped() {
+    let now = Instant::now();
+    let mut queue = early_queue(BUDGET, "pair");
+    let added = add(&mut queue, &"a ".repeat(FORKS_MAX), false);
+    for (minutes, is_pull_request, blocks) in [(1, false, true), (2, true, true), (2, false, false)]
+    {
+        queue.spent = minutes * MINUTE;
+        queue.is_pull_request = is_pull_request;
+        assert_eq!(queue.blocks_test(&added, now), blocks);
     }
-    assert_eq!(queue.progress(1, now).begun, MAX_RESUMED + 1);
+    let mut dropped = Vec::new();
+    queue.release_test(&added, || false, |_, work| dropped.push(name(&work)));
+    assert_eq!(dropped, ["pair"]);
+}
+
+#[test]
+fn a_finding_of_a_pull_request_is_searched_to_its_end_and_kept_for_fixes() {
+    let now = Instant::now();
+    let mut queue = Queue {
+        is_pull_request: true,
+        ..queue(BUDGET, "a")
+    };
+    for (has_deadline, coverage) in [
+        (true, Coverage::CutShort(Reason::OutOfTime)),
+        (false, Coverage::Complete),
+    ] {
+        let assignment = queue.start(now).unwrap().1;
+        assert!(!assignment.is_brief && !assignment.tries_fixes);
+        assert_eq!(assignment.deadline.is_some(), has_deadline);
+        let mut report = report(coverage);
+        report.occurrences.push(occurrence(FindingKind::Lost));
+        queue.end_race(assignment, spec("a"), &report, now);
+    }
+    assert!(queue.is_empty());
+    queue.add_fixes(&[spec("a").race]);
+    assert!(queue.start(now).unwrap().1.tries_fixes);
 }
 
 #[test]
 fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
     let start = Instant::now();
     let at = |minutes| start + minutes * MINUTE;
-    let mut queue = queue(BUDGET, Wait::ForEnd, "probe probe probe");
+    let mut queue = queue(BUDGET, "probe probe probe");
     let [first, second] = [0, 1].map(|minute| queue.start(at(minute)).unwrap().1);
     queue.end_probe(first, Vec::new(), at(2));
     queue.end_probe(second, Vec::new(), at(3));
@@ -259,16 +301,15 @@ fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
 }
 
 #[test]
-fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
+fn a_first_search_leaves_a_part_of_the_budget_to_other_requests() {
     let now = Instant::now();
-    for (wait, names, expected) in [
-        (Wait::ForEnd, "probe", (60, None)),
-        (Wait::Never, "probe", (420, None)),
-        (Wait::Never, "a b", (420, Some(210))),
-        (Wait::Never, "a pair", (420, None)),
-        (Wait::ForEnd, "a probe", (420, None)),
+    for (names, expected) in [
+        ("probe", (420, None)),
+        ("a b", (420, Some(210))),
+        ("a pair", (420, None)),
+        ("a probe", (420, None)),
     ] {
-        let mut queue = queue(BUDGET, wait, names);
+        let mut queue = queue(BUDGET, names);
         queue.spent = MINUTE;
         let assignment = queue.start(now).unwrap().1;
         let seconds = |end: Instant| (end - now).as_secs();
@@ -287,7 +328,7 @@ fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
 fn a_race_that_reaches_the_deadline_has_not_yielded() {
     let now = Instant::now();
     for (minutes, begun) in [(7, 0), (8, 1)] {
-        let mut queue = queue(BUDGET, Wait::Never, "a b pair");
+        let mut queue = queue(BUDGET, "a b pair");
         let assignment = queue.start(now).unwrap().1;
         let report = report(Coverage::CutShort(Reason::OutOfTime));
         queue.end_race(assignment, spec("a"), &report, now + minutes * MINUTE);
@@ -299,7 +340,7 @@ fn a_race_that_reaches_the_deadline_has_not_yielded() {
 fn the_estimate_is_the_time_of_the_races_left_once_all_are_planned() {
     let now = Instant::now();
     for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 5)] {
-        let mut queue = queue(budget, Wait::ForEnd, "probe a b c d");
+        let mut queue = queue(budget, "probe a b c d");
         let assignment = queue.start(now).unwrap().1;
         queue.end_probe(assignment, vec![spec("e")], now + MINUTE);
         let progress = queue.progress(workers, now);
@@ -308,7 +349,7 @@ fn the_estimate_is_the_time_of_the_races_left_once_all_are_planned() {
             (1, 6, Some(minutes * MINUTE))
         );
         assert_eq!(progress.budget_left, budget.map(|all| all - MINUTE));
-        queue.tests_left = 1;
+        queue.is_draining = false;
         assert_eq!(queue.progress(workers, now).estimate, None);
     }
 }
@@ -316,44 +357,23 @@ fn the_estimate_is_the_time_of_the_races_left_once_all_are_planned() {
 #[test]
 fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Wait::Never, "a pair");
-    let added = queue.add([work("probe")].into_iter(), Wait::ForEnd);
-    let blocks = |wait, workers| queue.blocks_test(&added, wait, workers);
-    assert!(blocks(Wait::ForStart, 1) && !blocks(Wait::ForStart, 2) && !blocks(Wait::Never, 1));
-    queue.start(now);
+    let mut queue = early_queue(BUDGET, "a pair");
+    let added = add(&mut queue, "probe", true);
     for follow_ups in [vec![spec("limit")], Vec::new()] {
-        assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
+        assert!(queue.blocks_test(&added, now));
         let assignment = queue.start(now).unwrap().1;
-        assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
+        assert!(queue.blocks_test(&added, now));
         queue.end_probe(assignment, follow_ups, now);
     }
-    assert!(!queue.blocks_test(&added, Wait::ForEnd, 1));
-}
-
-#[test]
-fn a_worker_waits_for_the_end_of_the_tests_and_for_work_that_may_lead_to_more() {
-    let now = Instant::now();
-    let mut queue = queue(BUDGET, Wait::Never, "a probe");
-    queue.tests_left = 1;
-    assert!(!queue.blocks_worker());
-    let race = queue.start(now).unwrap().1;
-    assert!(queue.blocks_worker());
-    queue.tests_left = 0;
-    assert!(!queue.blocks_worker());
-    queue.is_closed = true;
-    let probe = queue.start(now).unwrap().1;
-    queue.end_race(race, spec("a"), &report(Coverage::Complete), now);
-    assert!(queue.blocks_worker());
-    queue.end_probe(probe, Vec::new(), now);
-    assert!(!queue.blocks_worker() && queue.start(now).is_none());
+    assert!(!queue.blocks_test(&added, now));
 }
 
 #[test]
 fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
-    let mut queue = queue(BUDGET, Wait::Never, "a pair");
+    let mut queue = queue(BUDGET, "a pair");
     queue.fail(Failure::BrokenPipe);
     queue.fail(Failure::Usage(String::new()));
-    queue.add([work("b")].into_iter(), Wait::ForEnd);
+    add(&mut queue, "b", true);
     assert!(matches!(queue.failure, Some(Failure::BrokenPipe)));
     assert_eq!(cancelled(&queue), ["a", "pair", "b"]);
     assert_eq!(order(queue), "");
@@ -362,7 +382,7 @@ fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
 #[test]
 fn slow_races_resume_in_the_order_in_which_they_have_yielded() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Wait::Never, "a b done");
+    let mut queue = queue(BUDGET, "a b done");
     let [a, b] = [now; 2].map(|now| queue.start(now).unwrap().1);
     let report = report(Coverage::CutShort(Reason::OutOfTime));
     queue.end_race(b, spec("b"), &report, now);
@@ -373,9 +393,9 @@ fn slow_races_resume_in_the_order_in_which_they_have_yielded() {
 #[test]
 fn the_races_of_a_late_probe_rank_among_the_extra_races() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Wait::Never, "probe");
+    let mut queue = queue(BUDGET, "probe");
     let assignment = queue.start(now).unwrap().1;
-    queue.add([work("limit2")].into_iter(), Wait::Never);
+    add(&mut queue, "limit2", false);
     queue.end_probe(assignment, vec![spec("limit1")], now);
     assert_eq!(order(queue), "limit1 limit2");
 }
@@ -383,7 +403,7 @@ fn the_races_of_a_late_probe_rank_among_the_extra_races() {
 #[test]
 fn starting_the_servers_takes_nothing_from_the_budget_or_from_a_time_slice() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Wait::Never, "a b c");
+    let mut queue = queue(BUDGET, "a b c");
     for mut assignment in [now; 2].map(|now| queue.start(now).unwrap().1) {
         queue.excuse_startup(&mut assignment, MINUTE);
         assert_eq!(assignment.slice_end, Some(now + 5 * MINUTE));

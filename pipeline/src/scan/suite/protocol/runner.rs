@@ -1,8 +1,8 @@
 //! Runs the tests of a scan with a test runner that has Rowlock's plugin.
 //!
-//! The first run (or *pass*) is the one that the user has started, and its process is the parent of
-//! this one. For each later pass, this process starts the same command again. The plugin in it
-//! connects to the same socket, and learns from Rowlock's first message which tests to run.
+//! The first run is the one that the user has started, and its process is the parent of this one.
+//! For each later run, this process starts the same command again. The plugin in it connects to the
+//! same socket, and learns from Rowlock's first message which tests to run.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,7 +24,7 @@ use super::{Client, End, Host};
 use crate::run::Failure;
 use crate::scan::options::{Protection, lock};
 use crate::scan::suite::diff::{BaseCopy, Change};
-use crate::scan::suite::{Edits, Pass, Receiver, Remarks, Suite, with_output};
+use crate::scan::suite::{Edits, Receiver, Remarks, Suite, TestRun, with_output};
 use crate::supervise;
 
 /// The interval at which Rowlock looks for a connection, and for the death of the test runner.
@@ -37,8 +37,8 @@ const EXIT_TIME: Duration = Duration::from_secs(5);
 
 /// How long a repeated run of the tests may go without reporting a test before it counts as
 /// hanging. The limit is this constant, plus this multiple of the duration of the whole first run.
-/// It is generous because the first run may have been parallel, and a repeated run may have to
-/// execute many unreported tests before the next one that it records.
+/// It is generous because the first run may have been parallel, or may have reused a database that a
+/// repeated run has to create.
 const PATIENCE: (Duration, u32) = (Duration::from_secs(120), 8);
 
 /// The command that runs the tests again.
@@ -84,7 +84,7 @@ impl Invocation {
                     .iter()
                     .map(|(name, value)| (name, relocate(value))),
             )
-            .env("ROWLOCK_PASS", instructions.to_string())
+            .env("ROWLOCK_RERUN", instructions.to_string())
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -113,8 +113,8 @@ impl Runner<'_> {
             problem: Some(problem),
             ..End::default()
         };
-        let log = self.socket.with_file_name("pass.log");
-        let mut child = match invocation.spawn(self.socket, host.pass.version.base, &log) {
+        let log = self.socket.with_file_name("run.log");
+        let mut child = match invocation.spawn(self.socket, host.run.version.base, &log) {
             Ok(child) => child,
             Err(error) => {
                 return Ok(failed(format!(
@@ -197,9 +197,9 @@ impl Suite for Runner<'_> {
         true
     }
 
-    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+    fn run(&mut self, run: &TestRun<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
         let host = Host {
-            pass,
+            run,
             change: self.change.filter(|_| self.first.is_none()),
             protection: self.protection,
             receive,

@@ -1,9 +1,7 @@
-"""Supports the repeated runs of the tests in a scan, each of which is called a *pass*.
+"""Supports the *reruns* of a scan, in which ``rowlock`` starts the user's test command again.
 
-The first pass is the one that the user has started. It only *notes* the SQL statements of each
-request, which is cheap. The ``rowlock`` process then starts the same program again, and tells it
-which tests to run and to *record*. Recording captures the database rows before each request, and
-forks the process so that the request can be replayed. See ``pipeline/src/scan/passes.rs``.
+A rerun is needed on the base of a pull request, and for a request that the user's own run has left
+without a usable fork. See ``pipeline/src/scan/runs.rs``.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from rowlock._scan import launch
 from rowlock._scan.client import Client
 
 
-class LaterPass:
+class Rerun:
     """A repeated run of some tests, which ``rowlock`` has started after the user's own run."""
 
     def __init__(self, instructions: str) -> None:
@@ -35,14 +33,14 @@ class LaterPass:
             _avoid_kept_databases()
 
     @staticmethod
-    def take() -> LaterPass | None:
+    def take() -> Rerun | None:
         """Returns None unless ``rowlock`` has started this process to run tests again.
 
         It removes the environment variable that shows this, so that the programs which a test
         starts do not inherit it.
         """
         instructions = os.environ.pop(launch.VARIABLE, None)
-        return LaterPass(instructions) if instructions else None
+        return Rerun(instructions) if instructions else None
 
     def end(self, problems: Sequence[str]) -> None:
         """Tells ``rowlock`` that the tests have run, and why some may not have been recorded.

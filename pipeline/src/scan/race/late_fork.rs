@@ -1,0 +1,144 @@
+//! Checks that a fork which was made after its request can stand in for one from before it.
+//!
+//! The request may have left something in memory. If a replay takes a balance from there instead of
+//! reading it, even two requests in a row lose an update, and their race looks correct.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use rowlock_model::sql_text::{Statement, Token, Verb};
+use rowlock_real::proxy::Swap;
+use rowlock_reports::scan::Cost;
+
+use super::racer::Racer;
+use crate::Dialect;
+use crate::scan::options::lock;
+use crate::scan::request::capture::Captured;
+use crate::scan::request::spec::RaceSpec;
+use crate::scan::rows::shape::Usage;
+
+/// Returns whether each request of a race that has a late fork behaves as in its test. That takes
+/// one run for each such fork, which needs a real database server.
+pub(crate) fn are_usable(
+    racer: &mut Racer<'_>,
+    spec: &RaceSpec,
+    deadline: Option<Instant>,
+) -> bool {
+    let known = &spec.state.vocabulary;
+    spec.requests.iter().all(|request| {
+        let Some(fork) = request.fork().filter(|fork| fork.is_late) else {
+            return true;
+        };
+        let Some(replayed) = fork
+            .replayed
+            .get_or_init(|| replay(racer, spec, request, deadline))
+        else {
+            return false;
+        };
+        let requests = spec.requests.iter();
+        let written = requests
+            .flat_map(|each| Usage::of(&each.statements, known).written)
+            .collect();
+        repeats(
+            &accesses(&request.statements, known.dialect, &written),
+            &accesses(replayed, spec.state.database, &written),
+        )
+    })
+}
+
+/// Sends a request alone from the rows of its test. Returns its statements if it gets the same status
+/// as in that test.
+fn replay(
+    racer: &mut Racer<'_>,
+    spec: &RaceSpec,
+    request: &Arc<Captured>,
+    deadline: Option<Instant>,
+) -> Option<Vec<String>> {
+    let alone = RaceSpec {
+        requests: vec![Arc::clone(request)],
+        state: Arc::clone(&request.replay.as_ref().ok()?.state),
+        swap: Swap::default(),
+        ..spec.clone()
+    };
+    let mut cost = Cost::default();
+    let probed = racer.probe(&alone, &[0], deadline, &mut cost);
+    lock(racer.context.results).cost += cost;
+    let turn = probed.ok()?.turns.pop()?;
+    let statements = turn
+        .statements
+        .iter()
+        .map(|statement| statement.sql.to_string());
+    (turn.status() == Some(request.status)).then(|| statements.collect())
+}
+
+/// A use of the database that can matter in a race.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    Read(String),
+    Write(Verb, String),
+    RowLock,
+}
+
+/// Counts the accesses of some statements to the `written` tables, and their row locks. No race
+/// changes the other tables, so a request may remember those, as Django does its content types.
+fn accesses(
+    statements: &[String],
+    dialect: Dialect,
+    written: &BTreeSet<String>,
+) -> BTreeMap<Access, usize> {
+    let mut counts = BTreeMap::new();
+    for statement in statements
+        .iter()
+        .flat_map(|sql| Statement::batch(sql, dialect))
+    {
+        let names = statement
+            .tokens()
+            .iter()
+            .filter_map(Token::name)
+            .map(str::to_lowercase);
+        let tables =
+            names.filter(|name| statement.verb() == Verb::Select && written.contains(name));
+        let lock = statement.locking_clause().map(|_| Access::RowLock);
+        for access in BTreeSet::from_iter(tables.map(Access::Read).chain(lock)) {
+            *counts.entry(access).or_default() += 1;
+        }
+        // An ORM combines writes differently for each database, so their number does not count.
+        for write in statement.writes() {
+            let table = write.table.name.to_lowercase();
+            if written.contains(&table) {
+                counts.insert(Access::Write(write.verb, table), 1);
+            }
+        }
+    }
+    counts
+}
+
+fn repeats(in_test: &BTreeMap<Access, usize>, replayed: &BTreeMap<Access, usize>) -> bool {
+    in_test
+        .iter()
+        .all(|(access, count)| replayed.get(access) >= Some(count))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_may_omit_only_a_plain_read_of_a_table_that_no_request_writes() {
+        let statements = [
+            "SELECT * FROM site",
+            "SELECT * FROM hall FOR UPDATE",
+            "SELECT * FROM seat",
+            "SELECT count(*) FROM seat",
+            "UPDATE seat SET owner = 1",
+        ]
+        .map(String::from);
+        let of = |all: &[String]| accesses(all, Dialect::Postgres, &["seat".to_owned()].into());
+        for omitted in 0..statements.len() {
+            let mut replayed = statements.to_vec();
+            replayed.remove(omitted);
+            assert_eq!(repeats(&of(&statements), &of(&replayed)), omitted == 0);
+        }
+    }
+}
