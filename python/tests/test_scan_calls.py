@@ -193,12 +193,11 @@ def test_a_lock_is_named_by_the_line_that_takes_it(shop, record):
         ("SET a 1 NX EX 60; write", True),
         ("SET a 1; write; DEL b a", True),
         ("EVALSHA f 1 a; write; EVALSHA g 1 a", True),
-        ("write; SET a 1 NX; DEL a", True),
+        ("write; SET a 1 NX", True),
         ("INCRBY a 1; write; DECRBY a 1", True),
         ("INCRBY a 1; write; INCRBY a 1", False),
         ("SET a 0 NX EX 60; INCRBY a 1; write", False),
         ("EVALSHA f 1 a; write; EVALSHA f 1 a", False),
-        ("write; SET a 1 NX", False),
         ("SET a NX; write; DEL b", False),
         ("GET a; write; SET a 1; DEL a", False),
         ("DEL a; write; DEL a", False),
@@ -298,6 +297,22 @@ def test_an_answer_has_no_address_and_no_number(shop):
             function()
         answer = answers.of_exception(raised.value, is_expected=False)
         assert (answer.status, b"0x" in answer.body) == (status, False)
+
+
+def test_an_argument_that_a_call_returns_is_no_result():
+    item = types.SimpleNamespace()
+    assert answers.of_value(item, [item]).body == b""
+    assert answers.of_value(item).body and answers.of_value("a", ["a"]).body
+
+
+def test_a_request_that_uses_up_the_answer_of_a_mock_gets_no_late_fork(record):
+    def test():
+        for rate in mock.Mock(return_value=1), mock.Mock(side_effect=[1, 2]):
+            with recorder.Request("POST", "/"):
+                rate()
+
+    mocks.install()
+    assert [each.has_changed_memory for each in record(test).requests] == [False, True]
 
 
 def test_only_mocks_that_are_inspected_and_do_something_are_effects(record):

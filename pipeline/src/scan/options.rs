@@ -118,7 +118,7 @@ pub trait ScanObserver: Sync {
     /// where it is not yet known whether the error is new.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
-    /// Is called when the tests are about to run again, with a sentence that says which and why.
+    /// Is called before tests or races run again, with a sentence that says which and why.
     fn repeating(&self, _purpose: &str) {}
 
     /// Is called with true when the user's run of the tests waits for the last races or has ended,

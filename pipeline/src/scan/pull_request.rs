@@ -139,7 +139,8 @@ impl PullRequest<'_, '_> {
         let raced = results(recording)?;
         let files = self.base.change.files.iter().map(|file| file.path.clone());
         self.evidence.set_head(&raced.report.races, files.collect());
-        let mut open = self.evidence.open_races(&raced.report);
+        // Each new race is repeated, even if a race of another test seems to explain its finding.
+        let mut open = Evidence::default().open_races(&raced.report);
         open.retain(|race| !first_open.contains(race));
         self.run_on_base(notes, &raced, &open, &BTreeSet::new())?;
         self.settle_unrepeated(notes, &raced.report)?;
@@ -163,10 +164,12 @@ impl PullRequest<'_, '_> {
         if !self.scanner.suite.has_named_tests() {
             return BTreeSet::from_iter(0..notes.tests.len());
         }
+        let usable = notes.writers().filter(|(_, note)| note.obstacle.is_none());
+        let raceable = BTreeSet::from_iter(usable.map(|(_, note)| &note.endpoint));
         let mut seen = BTreeSet::new();
         let distinct = notes.writers().filter(|(_, note)| {
             note.functions.is_empty()
-                && note.obstacle.is_none()
+                && (note.obstacle.is_none() || !raceable.contains(&note.endpoint))
                 && seen.insert(&note.analysis.identity)
         });
         distinct.map(|((test, _), _)| test).collect()

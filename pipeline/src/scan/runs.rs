@@ -102,7 +102,7 @@ impl Scanner<'_> {
         let forked = if options.since.is_some() && !options.is_thorough && !options.is_simulated {
             Forked::Affected
         } else {
-            Forked::All
+            Forked::Useful
         };
         let run = TestRun {
             version: head,
@@ -154,8 +154,8 @@ impl Scanner<'_> {
         let mut repeated = BTreeSet::new();
         // A new request may form a pair with a late fork that then turns out to be unusable too.
         loop {
-            for id in lock(&scan.planner).take_missed() {
-                selection.want_again(notes, id);
+            for (id, need) in lock(&scan.planner).take_missed() {
+                selection.want_again(notes, id, need);
             }
             let raced = &selection.take_due_tests();
             if raced.is_subset(&repeated) || scan.stop_reason().is_some() {
@@ -211,7 +211,7 @@ impl Scanner<'_> {
 }
 
 impl Rerun<'_> {
-    /// Returns the line that tells the user why this number of `tests` runs, and which are raced.
+    /// Returns the line that tells the user how many `tests` run and why, and which are raced.
     fn announcement(&self, tests: usize) -> String {
         let place = if self.version.base.is_some() {
             "on the base commit"

@@ -28,6 +28,7 @@ struct FakeTest {
     shared_file: Option<&'static str>,
     /// Whether the test passes in the first run of the suite, and fails in all later runs.
     passes_once: bool,
+    has_obstacle: bool,
 }
 
 fn fakes<const N: usize>(tests: [(&str, &'static str); N]) -> [FakeTest; N] {
@@ -79,7 +80,7 @@ impl Suite for FakeSuite {
             test.requests[0]
                 .functions
                 .extend(fake.function.map(str::to_owned));
-            test.requests[0].replay = Err(if is_raced {
+            test.requests[0].replay = Err(if is_raced || fake.has_obstacle {
                 "there is no server".to_owned().into()
             } else {
                 Reason::NotSentAgain
@@ -260,6 +261,17 @@ fn one_route_for_each_function_and_each_route_with_other_statements_count_as_cha
         Vec::from_iter(report.change.unwrap().changed_routes),
         ["POST a", "POST c"]
     );
+}
+
+#[test]
+fn a_route_that_cannot_be_raced_counts_as_changed_if_its_statements_differ() {
+    let mut tests = fakes([("a", BUY)]);
+    tests[0].sql_on_base = Some(CHECKED_BUY);
+    tests[0].has_obstacle = true;
+    let (runs, report) = scan(&tests, edits(&[], true));
+    assert_eq!(runs, ["(a)"]);
+    assert!(matches!(report.races[0].coverage, Coverage::Skipped(_)));
+    assert!(report.change.unwrap().changed_routes.contains("POST a"));
 }
 
 #[test]

@@ -116,6 +116,11 @@ impl Scan<'_> {
     pub(super) fn try_fixes(&self, races: &[Race]) {
         self.update(|queue| queue.add_fixes(races));
         self.drain();
+        // The findings are valid without fixes.
+        let failure = lock(&self.queue).failure.take();
+        lock(&self.results)
+            .notes
+            .extend(failure.map(|failure| format!("No fixes were tried: {failure}")));
     }
 
     /// Returns the results so far. `selection` has the requests of `notes` that were to be raced.
@@ -241,7 +246,9 @@ impl Scan<'_> {
             self.unless_failed(raced.flatten())
         };
         let report = report.unwrap_or_else(|| spec.skipped(Reason::Interrupted));
-        if assignment.is_repeated() {
+        if assignment.is_repeated() && assignment.tries_fixes {
+            lock(&self.results).add_fixes(assignment.position, &report);
+        } else if assignment.is_repeated() {
             lock(&self.results).replace(assignment.position, &spec, report.clone());
         } else {
             lock(&self.results).add(assignment.position, &spec, report.clone());

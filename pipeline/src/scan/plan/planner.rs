@@ -21,6 +21,14 @@ use crate::scan::rows::shape::{Usage, Vocabulary, outline};
 use crate::shard::Shard;
 use pairs::Pairs;
 
+/// The work for which a test has to send a request again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    Pair,
+    /// The race against a copy, or the probe.
+    Own,
+}
+
 /// Plans the races of one test after another. It remembers what it has planned, so that similar
 /// races run only once.
 #[derive(Debug)]
@@ -36,7 +44,7 @@ pub(crate) struct Planner<'a> {
     planned: BTreeSet<u64>,
     /// The work that cannot run because a request lacks a usable fork, by its [key](Work::key), with
     /// its writing requests. A later test may still supply similar requests that have forks.
-    missed: BTreeMap<u64, Vec<NoteId>>,
+    missed: BTreeMap<u64, (Need, Vec<NoteId>)>,
     pub(crate) pairs: Pairs,
 }
 
@@ -215,7 +223,7 @@ impl<'a> Planner<'a> {
                 work.extend(self.against_itself(&test.origin, &candidate, &values, known));
             }
             for (key, requests) in self.pairs.missed(&candidate) {
-                self.missed.entry(key).or_insert(requests);
+                self.missed.entry(key).or_insert((Need::Pair, requests));
             }
             work.extend(
                 self.pairs
@@ -260,7 +268,7 @@ impl<'a> Planner<'a> {
                 if !self.planned.contains(&key) {
                     self.missed
                         .entry(key)
-                        .or_insert(Vec::from_iter(request.role.note));
+                        .or_insert((Need::Own, Vec::from_iter(request.role.note)));
                 }
             }
             return work;
@@ -299,20 +307,22 @@ impl<'a> Planner<'a> {
     /// anew when its tests run again.
     pub(crate) fn withdraw(&mut self, work: &Work) {
         self.planned.remove(&work.key());
-        self.pairs.withdraw(&work.spec().race);
-        let requests = work
-            .spec()
-            .requests
-            .iter()
-            .filter_map(|request| request.role.note);
-        self.missed.entry(work.key()).or_insert(requests.collect());
+        let spec = work.spec();
+        self.pairs.withdraw(&spec.race);
+        // Several pairs of one route share a key, and none of them stands in for another.
+        let (key, need) = if spec.is_pair() {
+            (hash(&spec.notes()), Need::Pair)
+        } else {
+            (work.key(), Need::Own)
+        };
+        self.missed.entry(key).or_insert((need, spec.notes()));
     }
 
     /// Returns the requests whose tests must run again, because some work lacks a usable fork.
-    pub(crate) fn take_missed(&mut self) -> Vec<NoteId> {
+    pub(crate) fn take_missed(&mut self) -> Vec<(NoteId, Need)> {
         std::mem::take(&mut self.missed)
             .into_values()
-            .flatten()
+            .flat_map(|(need, requests)| requests.into_iter().map(move |id| (id, need)))
             .collect()
     }
 }
@@ -678,7 +688,12 @@ pub(crate) mod tests {
                 for test in tests {
                     planner.plan(test.clone());
                 }
-                assert_eq!(planner.take_missed().contains(&(0, 1)), is_missed);
+                assert_eq!(
+                    planner
+                        .take_missed()
+                        .contains(&((0, 1), [Need::Pair, Need::Own][at])),
+                    is_missed
+                );
             }
         }
     }

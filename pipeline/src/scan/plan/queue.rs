@@ -1,9 +1,8 @@
 //! Decides which race or probe runs next, and how much of the time budget it gets. A *probe* is a
 //! search for further races of a request, at a limit such as a quota or with other values.
 //!
-//! Work waits until the last test has ended, so that the most useful races run first, and none
-//! competes with the tests for the CPU. It runs earlier only if its test [waits](Test::waits) for it,
-//! or if there are too many forks.
+//! Work waits until the last test has ended, so that the most useful races run first. It runs
+//! earlier only if its test [waits](Test::waits) for it, or if there are too many forks.
 //!
 //! The queue is plain data, and never reads the clock. Its threads are in
 //! [`workers`](crate::scan::workers).
@@ -22,7 +21,7 @@ use crate::scan::request::capture::{PausedFork, Rank, Test};
 use crate::scan::request::spec::{ProbeSpec, RaceSpec};
 
 /// The maximum number of paused test processes at the start of a test. With those of that test and
-/// of the running races, a scan then has about 100, each of which needs tens of megabytes.
+/// of the running races, a scan then usually has at most 100. Each needs tens of megabytes.
 pub(crate) const FORKS_MAX: usize = 80;
 
 /// Identifies an entry of the queue, in the order of planning. A planned race or probe has 0 as its
@@ -248,6 +247,7 @@ impl Queue {
     ///
     /// While tests are left, work gets only the share of the budget that corresponds to the finished
     /// tests. Otherwise the pairs of the first tests could leave no time for the last routes.
+    /// The race of a request against its copy may exceed that share if its test waits for it.
     fn ready(&self, now: Instant) -> impl Iterator<Item = (Priority, Position)> {
         let tests = (self.tests_done + self.tests_left).max(1);
         let share = self
@@ -256,9 +256,10 @@ impl Queue {
             .map(|all| all / tests as u32 * self.tests_done as u32);
         let has_time = share.is_none_or(|share| self.spent(now) < share);
         let is_crowded = self.is_crowded();
-        self.waiting.keys().copied().filter(move |(_, at)| {
-            let is_needed = is_crowded || self.awaited.iter().any(|range| range.contains(at));
-            self.is_draining || (has_time && is_needed)
+        self.waiting.keys().copied().filter(move |(priority, at)| {
+            let is_awaited = self.awaited.iter().any(|range| range.contains(at));
+            let is_copy = matches!(priority, Priority::Copy(_));
+            self.is_draining || (is_awaited && (has_time || is_copy)) || (is_crowded && has_time)
         })
     }
 

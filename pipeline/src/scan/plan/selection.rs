@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_reports::scan::{Opponent, RaceReport, Reason, ScanReport};
 
 use super::notes::{Note, Notes};
-use super::planner::{describe_race, owns};
+use super::planner::{Need, describe_race, owns};
 use crate::scan::options::ScanOptions;
 use crate::scan::request::capture::{Impact, NoteId, Rank, Role, Test};
 
@@ -33,7 +33,7 @@ pub(crate) struct Selection {
     differing: BTreeSet<String>,
     /// The requests that their tests have to send again, each with the reason that is reported if
     /// the request remains here.
-    pending: BTreeMap<NoteId, Reason>,
+    pending: BTreeMap<(NoteId, Need), Reason>,
     /// The indexes of the tests that have yet to run again for those requests.
     due: BTreeSet<usize>,
 }
@@ -65,7 +65,7 @@ impl Selection {
         for (id, note) in notes.writers() {
             if let Some(variant) = choose(id, note) {
                 selection.select(id, note, variant, None);
-                selection.want_again(notes, id);
+                selection.want_again(notes, id, Need::Own);
             }
         }
         selection
@@ -118,7 +118,7 @@ impl Selection {
         self.differing.insert(note.endpoint.clone());
         if !self.roles.contains_key(&id) {
             self.select(id, note, String::new(), Some(Impact::ChangedRoute));
-            self.want_again(notes, id);
+            self.want_again(notes, id, Need::Own);
         }
     }
 
@@ -167,9 +167,9 @@ impl Selection {
     }
 
     /// Asks for a request to be sent again by its test, unless it cannot be raced anyway.
-    pub(crate) fn want_again(&mut self, notes: &Notes, id: NoteId) {
+    pub(crate) fn want_again(&mut self, notes: &Notes, id: NoteId, need: Need) {
         if notes.get(id).obstacle.is_none() {
-            self.pending.insert(id, Reason::NotSentAgain);
+            self.pending.insert((id, need), Reason::NotSentAgain);
             self.due.insert(id.0);
         }
     }
@@ -218,10 +218,11 @@ impl Selection {
             }
             let id = (at, position);
             request.role = self.role(id);
-            if self.pending.remove(&id).is_some()
+            self.pending.remove(&(id, Need::Pair));
+            if self.pending.remove(&(id, Need::Own)).is_some()
                 && let Err(reason) = &request.replay
             {
-                self.pending.insert(id, reason.clone());
+                self.pending.insert((id, Need::Own), reason.clone());
             }
         }
     }
@@ -247,9 +248,11 @@ impl Selection {
             if !options.is_thorough {
                 report.alike += usable.saturating_sub(1);
             }
-            let pending = members.iter().find_map(|id| self.pending.get_key_value(id));
+            let pending = members
+                .iter()
+                .find_map(|id| self.pending.get_key_value(&(*id, Need::Own)));
             let ((test, _), reason) = match (pending, &first.obstacle) {
-                (Some((id, reason)), _) => (*id, stop.unwrap_or(reason)),
+                (Some(((id, _), reason)), _) => (*id, stop.unwrap_or(reason)),
                 (None, Some(obstacle)) if usable == 0 => (members[0], obstacle),
                 (None, _) => continue,
             };
@@ -265,7 +268,7 @@ impl Selection {
             .pending
             .iter()
             .filter(|(_, reason)| **reason == Reason::NotSentAgain);
-        let unreached = BTreeSet::from_iter(unsent.map(|((test, _), _)| test)).len();
+        let unreached = BTreeSet::from_iter(unsent.map(|((id, _), _)| id.0)).len();
         let reason = stop.unwrap_or(&Reason::NotSentAgain);
         report.unreached_tests = (unreached > 0).then(|| (unreached, reason.clone()));
     }

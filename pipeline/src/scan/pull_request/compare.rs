@@ -15,7 +15,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, Subject};
-use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
+use rowlock_reports::scan::{
+    AbsentLock, Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport,
+};
 
 use crate::scan::plan::notes::Notes;
 use crate::scan::race::results::Raced;
@@ -242,8 +244,10 @@ impl Evidence {
         });
         // A change that removes a lock in Redis has the same race as its base, because that lock has
         // no effect in a scan. The race is new nevertheless.
-        let related =
-            related.filter(|(_, old)| !old.lacks_known_lock() || occurrence.lacks_known_lock());
+        let related = related.filter(|(_, old)| {
+            !matches!(old.absent_lock, Some(AbsentLock::InRedis(_)))
+                || occurrence.lacks_known_lock()
+        });
         let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
             self.changed_files
                 .iter()

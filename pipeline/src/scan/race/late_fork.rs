@@ -16,7 +16,7 @@ use crate::Dialect;
 use crate::scan::options::lock;
 use crate::scan::request::capture::Captured;
 use crate::scan::request::spec::RaceSpec;
-use crate::scan::rows::shape::Usage;
+use crate::scan::rows::shape::{Usage, Vocabulary};
 
 /// Returns whether each request of a race that has a late fork behaves as in its test. That takes
 /// one run for each such fork, which needs a real database server.
@@ -41,8 +41,8 @@ pub(crate) fn are_usable(
             .flat_map(|each| Usage::of(&each.statements, known).written)
             .collect();
         repeats(
-            &accesses(&request.statements, known.dialect, &written),
-            &accesses(replayed, spec.state.database, &written),
+            &accesses(&request.statements, known.dialect, known, &written),
+            &accesses(replayed, spec.state.database, known, &written),
         )
     })
 }
@@ -77,14 +77,20 @@ fn replay(
 enum Access {
     Read(String),
     Write(Verb, String),
+    /// A table and one of its columns that a write names.
+    Column(String, String),
+    /// A call of a stored routine, or of a function such as `pg_advisory_lock`.
+    Call(String),
     RowLock,
 }
 
-/// Counts the accesses of some statements to the `written` tables, and their row locks. No race
-/// changes the other tables, so a request may remember those, as Django does its content types.
+/// Counts the accesses of some statements to the `written` tables, their locks and their calls.
+/// No race changes the other tables, so a request may remember those, as Django does its content
+/// types.
 fn accesses(
     statements: &[String],
     dialect: Dialect,
+    known: &Vocabulary,
     written: &BTreeSet<String>,
 ) -> BTreeMap<Access, usize> {
     let mut counts = BTreeMap::new();
@@ -97,16 +103,29 @@ fn accesses(
             .iter()
             .filter_map(Token::name)
             .map(str::to_lowercase);
-        let tables =
-            names.filter(|name| statement.verb() == Verb::Select && written.contains(name));
+        let names = Vec::from_iter(names);
+        let is_only_calls = statement.verb() == Verb::Select && !statement.has_phrase(&["from"]);
+        let calls = names
+            .iter()
+            .filter(|name| (is_only_calls || known.has_routine(name)) && statement.calls(name));
+        let calls = calls.cloned().map(Access::Call);
+        let tables = names
+            .iter()
+            .filter(|name| statement.verb() == Verb::Select && written.contains(*name));
         let lock = statement.locking_clause().map(|_| Access::RowLock);
-        for access in BTreeSet::from_iter(tables.map(Access::Read).chain(lock)) {
+        for access in
+            BTreeSet::from_iter(tables.cloned().map(Access::Read).chain(lock).chain(calls))
+        {
             *counts.entry(access).or_default() += 1;
         }
         // An ORM combines writes differently for each database, so their number does not count.
         for write in statement.writes() {
             let table = write.table.name.to_lowercase();
             if written.contains(&table) {
+                let columns = names
+                    .iter()
+                    .filter(|name| !known.ignores_column(&table, name));
+                counts.extend(columns.map(|name| (Access::Column(table.clone(), name.clone()), 1)));
                 counts.insert(Access::Write(write.verb, table), 1);
             }
         }
@@ -132,9 +151,13 @@ mod tests {
             "SELECT * FROM seat",
             "SELECT count(*) FROM seat",
             "UPDATE seat SET owner = 1",
+            "UPDATE seat SET seen = 1",
+            "SELECT pg_advisory_lock(1)",
         ]
         .map(String::from);
-        let of = |all: &[String]| accesses(all, Dialect::Postgres, &["seat".to_owned()].into());
+        let known = &Vocabulary::of_tables(&["seat"], &["owner", "seen"]);
+        let of =
+            |all: &[String]| accesses(all, Dialect::Postgres, known, &["seat".to_owned()].into());
         for omitted in 0..statements.len() {
             let mut replayed = statements.to_vec();
             replayed.remove(omitted);

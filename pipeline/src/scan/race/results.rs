@@ -165,8 +165,7 @@ impl Results {
         self.cost += report.cost;
         let basis = spec.race.basis.name();
         *self.runs_by_basis.entry(basis).or_default() += report.cost.all_runs;
-        let requests = spec.requests.iter().filter_map(|request| request.role.note);
-        self.sources.push((report.race.clone(), requests.collect()));
+        self.sources.push((report.race.clone(), spec.notes()));
         if !report.occurrences.is_empty() {
             self.raced_locks.insert(
                 at,
@@ -177,13 +176,30 @@ impl Results {
     }
 
     /// Replaces the report of a race by that of another search. The first report stays if that
-    /// search was incomplete or found nothing, as when a fixture has been removed since.
+    /// search was incomplete or found nothing.
     pub(crate) fn replace(&mut self, at: Position, spec: &RaceSpec, report: RaceReport) {
         if report.coverage == Coverage::Complete && !report.occurrences.is_empty() {
             self.reports.remove(&at);
             self.add(at, spec, report);
         } else {
             self.cost += report.cost;
+        }
+    }
+
+    /// Takes the fixes from another search of a race. That search never changes the findings, since
+    /// it may lack a fixture that has been removed since.
+    pub(crate) fn add_fixes(&mut self, at: Position, fixed: &RaceReport) {
+        self.cost += fixed.cost;
+        let first = self.reports.get_mut(&at).into_iter();
+        for found in first.flat_map(|first| &mut first.occurrences) {
+            let is_same = |other: &&Occurrence| {
+                other.finding == found.finding
+                    && other.key(&fixed.race) == found.key(&fixed.race)
+                    && other.checker == found.checker
+            };
+            if let Some(same) = fixed.occurrences.iter().find(is_same) {
+                found.clone_from(same);
+            }
         }
     }
 
@@ -228,6 +244,12 @@ impl Results {
     /// Reports work that the queue has dropped for lack of time, or after a fatal error.
     pub(crate) fn cancel(&mut self, at: Position, work: Work, reason: Reason) {
         match work {
+            // A complete race can be waiting only for its fixes.
+            Work::Race(_)
+                if self
+                    .reports
+                    .get(&at)
+                    .is_some_and(|first| first.coverage == Coverage::Complete) => {}
             Work::Race(spec) => self.store(at, &spec, spec.skipped(reason)),
             Work::Probe(probe) if reason == Reason::OutOfTime => {
                 self.add_gap(at, Gap::OutOfTime, &probe.spec)
@@ -454,5 +476,23 @@ mod tests {
                 [expected]
             );
         }
+    }
+
+    #[test]
+    fn a_finding_remains_if_the_search_for_fixes_misses_it() {
+        let mut found = report(Coverage::Complete);
+        found.occurrences = [FindingKind::Lost, FindingKind::Twice]
+            .map(occurrence)
+            .into();
+        let mut results = Results::default();
+        results.add((0, 0), &spec("a"), found.clone());
+        found.occurrences.pop();
+        found.occurrences[0].detail = "fixed".to_owned();
+        results.add_fixes((0, 0), &found);
+        let all = &results.reports[&(0, 0)].occurrences;
+        assert_eq!(
+            Vec::from_iter(all.iter().map(|each| &each.detail)),
+            ["fixed", ""]
+        );
     }
 }

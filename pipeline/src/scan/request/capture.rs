@@ -100,7 +100,7 @@ pub(crate) struct Captured {
     pub(crate) role: Role,
 }
 
-/// Identifies a group of similar requests, and orders the groups so that the least is raced first.
+/// Identifies a group of similar requests. The group with the lowest rank is raced first.
 ///
 /// Most harmful races read a table and then write it, so such requests come first. They take turns
 /// by table and kind of write, because ten routes that update one table often share one race. In a

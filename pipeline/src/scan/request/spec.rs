@@ -7,7 +7,7 @@ use rowlock_real::proxy::Swap;
 use rowlock_real::search::RacedRequest;
 use rowlock_reports::scan::{Race, RaceReport, Reason};
 
-use super::capture::{Captured, Handler};
+use super::capture::{Captured, Handler, NoteId};
 use crate::run::{Case, Scenario, Setup, Source};
 use crate::scan::rows::state::State;
 use crate::scan::rows::state::time_shift::TimeShift;
@@ -58,6 +58,14 @@ pub(crate) struct ProbeSpec {
 impl RaceSpec {
     pub(crate) fn is_pair(&self) -> bool {
         self.requests.len() > 1
+    }
+
+    /// Returns the identifiers of those requests that write.
+    pub(crate) fn notes(&self) -> Vec<NoteId> {
+        self.requests
+            .iter()
+            .filter_map(|request| request.role.note)
+            .collect()
     }
 
     /// Returns whether a request was selected because a pull request affects it.

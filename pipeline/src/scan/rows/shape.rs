@@ -80,6 +80,10 @@ impl Vocabulary {
         !self.routines.is_empty()
     }
 
+    pub(crate) fn has_routine(&self, name: &str) -> bool {
+        self.routines.contains(name)
+    }
+
     pub(crate) fn has_table(&self, table: &str) -> bool {
         self.tables.contains_key(table)
     }

@@ -35,7 +35,7 @@ pub(super) struct TestRun<'a> {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Forked<'a> {
     /// All requests, and the calls of all functions that seem to use the database.
-    All,
+    Useful,
     /// The requests of the tests in which a request runs a changed function and writes. That is known
     /// only after the request, so some of these forks are late.
     Affected,

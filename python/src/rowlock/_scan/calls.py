@@ -201,7 +201,9 @@ class Call(Request):
         except (Exception, SystemExit) as error:
             is_expected = self.hints["has_raised"]
             return answers.of_exception(error, is_expected=is_expected, retried=self._retried)
-        return answers.of_value(value) if self._has_result else Response(answers.FINISHED)
+        if not self._has_result:
+            return Response(answers.FINISHED)
+        return answers.of_value(value, self.arguments.values())
 
     def replay(self) -> Response:
         return self.database.replay_call(self)

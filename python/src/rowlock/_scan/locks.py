@@ -147,11 +147,12 @@ class RedisKeys:
     def lock(self) -> RedisKey | None:
         """A key that seems to serve as a lock. A key on a server takes precedence.
 
-        The request has either claimed the key before an SQL write, or claimed and released it, or
-        set it before an SQL write and released it afterward.
+        The request has either claimed the key without incrementing it afterward, or set it before
+        an SQL write and released it afterward.
         """
-        held = sorted(self._claimed.intersection(self._set_before_write))
-        return min([*self._locks, *held], key=lambda key: key.is_fake, default=None)
+        return min(
+            [*self._locks, *sorted(self._claimed)], key=lambda key: key.is_fake, default=None
+        )
 
     def note_sql_write(self) -> None:
         self._set_before_write |= self._set
@@ -163,7 +164,7 @@ class RedisKeys:
         elif change is KeyChange.ADD:
             # A rate limiter creates its counter with `SET NX`, and then increments it.
             self._claimed.discard(key)
-        elif key in self._claimed or key in self._set_before_write:
+        elif key in self._set_before_write:
             # The script that takes a lock does not also release it.
             if script is None or script != self._set_before_write.get(key):
                 self._locks.append(key)

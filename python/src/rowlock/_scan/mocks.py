@@ -95,6 +95,8 @@ def _watch_calls(module: ModuleType) -> None:
             if paused.is_replaying():
                 _replay_call(mock, sys._getframe(1))
             elif request := next((each for each in session.running if each.is_recording), None):
+                # A list of answers is an iterator, which this call advances.
+                request.has_changed_memory |= hasattr(type(mock.side_effect), "__next__")
                 if _may_be_effect(mock, has_arguments=bool(arguments or keywords)):
                     request.mock_calls.append((_key(mock), mock))
         original(mock, *arguments, **keywords)

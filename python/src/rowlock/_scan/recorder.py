@@ -330,6 +330,8 @@ class Request:
             read them.
         fork: The copy of the test process from which the request is replayed.
         is_late: Whether that copy was made after the request.
+        has_changed_memory: Whether the request is known to have changed the memory of the process
+            in a way that matters to its replay, so that a late fork is useless.
         reason: Why the request is skipped, or None if it can be raced.
         advice: What the user can do about that reason.
     """
@@ -354,6 +356,7 @@ class Request:
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.is_late = False
+        self.has_changed_memory = False
         self.reason: str | None = None
         self.advice: str | None = None
         self.is_recording = False
@@ -431,6 +434,8 @@ class Request:
             if session.has_routines or any(map(may_write, self.statements)):
                 test.forking = Forking.ALL
                 for request in reversed(test.requests):
+                    if request.has_changed_memory:
+                        break
                     request._fork_late(self)
 
     def _fork_late(self, latest: Request) -> None:

@@ -83,7 +83,7 @@ class Recording:
         self.tests: list[str] | None = None
         self._is_enabled = True
         # The requests for which `rowlock` wants forks; see `Forked` in its module `suite`.
-        self._forked: str | dict[str, list[str]] = "all"
+        self._forked: str | dict[str, list[str]] = "useful"
         self._is_base = False
         session.has_atomic_requests = has_atomic_requests
         paused.remember_originals()
@@ -109,7 +109,7 @@ class Recording:
     def _forking(self, name: str) -> Forking:
         if isinstance(self._forked, dict):
             return Forking.ALL if name in self._forked["tests"] else Forking.NONE
-        if self._forked == "all":
+        if self._forked == "useful":
             return Forking.USEFUL
         return Forking.AFFECTED if session.edits.lines or session.edits.constants else Forking.NONE
 

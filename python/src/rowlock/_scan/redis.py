@@ -69,6 +69,7 @@ def _note(client: Any, words: Sequence[object]) -> None:
     change = KeyChange.CLAIM if has_nx else _CHANGES.get(command, KeyChange.OTHER)
     script = _text(words[1]) if command in _SCRIPTS else None
     for request in list(session.running):
+        request.has_changed_memory |= _is_fake(client)
         for key in keys:
             request.redis_keys.note_change(RedisKey(_text(key), _is_fake(client)), change, script)
 
