@@ -5,6 +5,7 @@ import importlib.util
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -81,14 +82,14 @@ def mysql():
         yield engine.url.set(database="app")
 
 
-def run_scan(directory, suite, *options, on="postgres", **variables):
+def run_scan(directory, suite, *options, on="postgres", source=SOURCE, **variables):
     """Returns the finished process, the findings and races of its report, and the summary."""
     report = directory / "report.json"
     command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
     command += [suite, "--rowlock-scan", f"--rowlock-on={on}", *options]
     command += ["--rowlock-format=json", f"--rowlock-output={report}"]
     environment = os.environ | variables
-    result = subprocess.run(command, cwd=SOURCE, env=environment, capture_output=True, text=True)
+    result = subprocess.run(command, cwd=source, env=environment, capture_output=True, text=True)
     print(result.stdout, result.stderr)
     *objects, summary = map(json.loads, report.read_text().splitlines())
     return result, objects, summary
@@ -215,6 +216,21 @@ def test_an_asynchronous_session_with_uncommitted_rows(assert_finds_the_lost_upd
 @pytest.mark.long
 def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, postgres):
     assert_finds_the_lost_update("transaction_suite.py", postgres)
+
+
+@pytest.mark.long
+def test_a_pull_request_races_dependent_tests_from_late_forks(tmp_path, postgres):
+    project = shutil.copytree(SOURCE, tmp_path / "project")
+    for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qm base"):
+        subprocess.run(["git", *words.split()], cwd=project, check=True)
+    counters = project / "counters.py"
+    counters.write_text(counters.read_text().replace('action == "locked" or None', "None"))
+    arguments = ["dependent_suite.py", "--rowlock-since=main", "--rowlock-jobs=1"]
+    result, _, summary = run_scan(
+        tmp_path, *arguments, source=project, TEST_DATABASE_URL=str(postgres)
+    )
+    assert (summary["exit_code"], summary["distinct_raced"], summary["skipped"]) == (1, 2, 0)
+    assert re.findall("Running (.*?), in order", result.stderr) == ["3 tests on the base commit"]
 
 
 @pytest.mark.long
