@@ -12,11 +12,10 @@ use rowlock_real::proxy::Swap;
 use rowlock_reports::scan::{Basis, Opponent, Race, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::queue::Work;
 use super::values::carried;
 use crate::scan::options::{ScanOptions, hash};
 use crate::scan::request::capture::{Captured, NoteId, Origin, Test};
-use crate::scan::request::spec::{ProbeSpec, RaceSpec};
+use crate::scan::request::spec::{ProbeSpec, RaceSpec, Work};
 use crate::scan::rows::shape::{Usage, Vocabulary, outline};
 use crate::shard::Shard;
 use pairs::Pairs;

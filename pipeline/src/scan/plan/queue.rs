@@ -17,39 +17,13 @@ use rowlock_reports::scan::{Coverage, Race, RaceReport, Reason};
 
 use crate::run::Failure;
 use crate::scan::options::{ScanOptions, ScanProgress};
-use crate::scan::request::capture::{PausedFork, Rank, Test};
-use crate::scan::request::spec::{ProbeSpec, RaceSpec};
-
-/// The maximum number of paused test processes at the start of a test. With those of that test and
-/// of the running races, a scan then usually has at most 100. Each needs tens of megabytes.
-pub(crate) const FORKS_MAX: usize = 80;
+use crate::scan::request::capture::{FORKS_MAX, PausedFork, Rank, Test};
+use crate::scan::request::spec::{ProbeSpec, RaceSpec, Work};
 
 /// Identifies an entry of the queue, in the order of planning. A planned race or probe has 0 as its
 /// second number. A probe searches for further races, and those that the probe at `(7, 0)` finds
 /// are at `(7, 1)`, `(7, 2)` and so on.
 pub(crate) type Position = (usize, usize);
-
-/// An entry of the queue: either a race, or a *probe*. A probe looks for further races of a
-/// request, just before a limit such as a quota or against a copy with other values.
-pub(crate) enum Work {
-    Race(RaceSpec),
-    Probe(ProbeSpec),
-}
-
-impl Work {
-    pub(crate) fn spec(&self) -> &RaceSpec {
-        let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = self;
-        spec
-    }
-
-    /// Returns a hash that is equal for similar work.
-    pub(crate) fn key(&self) -> u64 {
-        match self {
-            Work::Race(spec) => spec.race.identity,
-            Work::Probe(probe) => probe.key,
-        }
-    }
-}
 
 /// The priority of an entry of the queue. Earlier variants run first, and entries of equal priority
 /// run in the order of their positions.

@@ -340,7 +340,6 @@ fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_reports::scan::AbsentLock;
     use rowlock_reports::site::Owner;
     use rowlock_scenarios::source::source_frame;
 

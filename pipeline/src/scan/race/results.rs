@@ -8,10 +8,10 @@ use rowlock_reports::scan::{
     count_routes,
 };
 
-use crate::scan::plan::queue::{Position, Work};
+use crate::scan::plan::queue::Position;
 use crate::scan::request::caller::{LockedFunctions, Locks};
 use crate::scan::request::capture::NoteId;
-use crate::scan::request::spec::RaceSpec;
+use crate::scan::request::spec::{RaceSpec, Work};
 
 /// Each race that has run, with the identifiers that its writing requests had in the first run of
 /// the tests. With these, a scan of a pull request can repeat the race with the same requests.

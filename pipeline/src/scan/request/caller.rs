@@ -96,11 +96,11 @@ impl<'a> LockedFunctions<'a> {
         checker: Option<usize>,
     ) -> Option<AbsentLock> {
         let of_callers = |at: usize| self.0.get(&*requests[at].outer);
-        [(0, 1), (1, 0)].into_iter().find_map(|(own, other)| {
-            let lock = of_callers(own)?;
+        [(0, 1), (1, 0)].into_iter().find_map(|(holder, other)| {
+            let lock = of_callers(holder)?;
             let may_prevent = of_callers(other).is_some()
                 || requests[other].has_own
-                || (lock.is_on_rows && checker == Some(own));
+                || (lock.is_on_rows && checker == Some(holder));
             may_prevent.then(|| AbsentLock::OfCallers(lock.name.clone()))
         })
     }

@@ -13,6 +13,10 @@ use super::caller::{Caller, Locks};
 use crate::scan::rows::shape::{Usage, Vocabulary};
 use crate::scan::rows::state::State;
 
+/// The maximum number of paused test processes at the start of a test. With those of that test and
+/// of the running races, a scan then usually has at most 100. Each needs tens of megabytes.
+pub(crate) const FORKS_MAX: usize = 80;
+
 /// The requests that one test has sent, one after another.
 #[derive(Clone, Debug)]
 pub(crate) struct Test {

@@ -55,6 +55,28 @@ pub(crate) struct ProbeSpec {
     pub(crate) values: Vec<String>,
 }
 
+/// An entry of the queue: either a race, or a *probe*. A probe looks for further races of a
+/// request, just before a limit such as a quota or against a copy with other values.
+pub(crate) enum Work {
+    Race(RaceSpec),
+    Probe(ProbeSpec),
+}
+
+impl Work {
+    pub(crate) fn spec(&self) -> &RaceSpec {
+        let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = self;
+        spec
+    }
+
+    /// Returns a hash that is equal for similar work.
+    pub(crate) fn key(&self) -> u64 {
+        match self {
+            Work::Race(spec) => spec.race.identity,
+            Work::Probe(probe) => probe.key,
+        }
+    }
+}
+
 impl RaceSpec {
     pub(crate) fn is_pair(&self) -> bool {
         self.requests.len() > 1
