@@ -261,12 +261,33 @@ impl Queue {
         self.awaited.retain(|range| range != added);
         while self.is_crowded() {
             if self.unfixed.pop_last().is_none() && !release_kept() {
-                let Some(((_, at), work)) = self.waiting.pop_last() else {
+                let keys = self.work_of_last_fork();
+                if keys.is_empty() {
                     return;
-                };
-                cancel(at, work);
+                }
+                for key in keys {
+                    if let Some(work) = self.waiting.remove(&key) {
+                        cancel(key.1, work);
+                    }
+                }
             }
         }
+    }
+
+    /// Returns all waiting entries that need the fork whose turn would come last.
+    fn work_of_last_fork(&self) -> Vec<(Priority, Position)> {
+        let mut by_fork: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, work) in &self.waiting {
+            for fork in work
+                .spec()
+                .requests
+                .iter()
+                .filter_map(|request| request.fork())
+            {
+                by_fork.entry(Arc::as_ptr(fork)).or_default().push(*key);
+            }
+        }
+        by_fork.into_values().max().unwrap_or_default()
     }
 
     /// Returns whether no work is waiting or running.

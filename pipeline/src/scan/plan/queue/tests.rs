@@ -259,6 +259,10 @@ fn beyond_the_share_of_the_finished_tests_the_least_useful_work_is_dropped() {
         queue.is_pull_request = is_pull_request;
         assert_eq!(queue.blocks_test(&added, now), blocks);
     }
+    // Dropping this race would free no fork, because a more useful race has the same request.
+    let mut limit = queue.waiting.values().next().unwrap().spec().clone();
+    limit.race.basis.limit = Some(1);
+    queue.add(vec![Work::Race(limit)], Vec::new(), false);
     let mut dropped = Vec::new();
     queue.release_test(&added, || false, |_, work| dropped.push(name(&work)));
     assert_eq!(dropped, ["pair"]);
