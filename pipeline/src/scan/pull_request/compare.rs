@@ -18,6 +18,7 @@ use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{
     AbsentLock, Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
+use rowlock_reports::site::Rule;
 
 use crate::scan::plan::notes::Notes;
 use crate::scan::race::results::Raced;
@@ -247,6 +248,12 @@ impl Evidence {
         let related = related.filter(|(_, old)| {
             !matches!(old.absent_lock, Some(AbsentLock::InRedis(_)))
                 || occurrence.lacks_known_lock()
+        });
+        // An old error on a table, such as a violated constraint, does not explain a deadlock there.
+        let related = related.filter(|(_, old)| {
+            occurrence.site.rule != Rule::Deadlock
+                || old.site.rule == Rule::Deadlock
+                || old.finding.kind != occurrence.finding.kind
         });
         let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
             self.changed_files
@@ -551,5 +558,17 @@ mod tests {
             ages(Evidence::default(), &head, locked),
             [Age::New, Age::Old]
         );
+    }
+
+    #[test]
+    fn a_deadlock_is_new_if_the_base_has_only_another_error() {
+        let mut deadlock = race("a error n");
+        deadlock.occurrences[0].site.rule = Rule::Deadlock;
+        let head = [deadlock.clone()];
+        assert_eq!(
+            ages(Evidence::default(), &head, race("a error n")),
+            [Age::New]
+        );
+        assert_eq!(ages(Evidence::default(), &head, deadlock), [Age::Old]);
     }
 }
