@@ -3,6 +3,7 @@
 
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::scope::counted;
+use rowlock_reports::faults::may_hide_repetition;
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
 
@@ -61,7 +62,8 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         } else if checked != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
-        headline += if rows().any(|row| row.repetition.is_some() || row.may_miss_repetition()) {
+        headline += if rows().any(|row| row.repetition.is_some() || may_hide_repetition(table, row))
+        {
             "no job is lost, and only a fault repeats one"
         } else {
             "each job is handled once"
@@ -141,6 +143,17 @@ mod tests {
             table.row(Some(*kind)).episodes = 1;
         }
         table
+    }
+
+    #[test]
+    fn crashes_that_neither_lose_nor_repeat_a_job_do_not_show_that_it_is_handled_once() {
+        let mut table = table(&[Crash]);
+        let crashes = table.row(Some(Crash));
+        (crashes.points_hit, crashes.points) = (4, 4);
+        assert_eq!(
+            pass(&table).to_string(),
+            "no violation: with a crash, no job is lost, and only a fault repeats one"
+        );
     }
 
     #[test]

@@ -18,9 +18,28 @@ fn name(row: &FaultRow) -> &'static str {
     row.fault.map_or("none", FaultKind::name)
 }
 
+/// Returns whether a job may be repeated after the fault of `row`, even if no run has shown that.
+///
+/// A crash just before a job is reported as handled leaves the same rows as a crash just after it. A
+/// queue that recovers the job from the first must therefore repeat it after the second. If crashes at
+/// all points have neither lost nor repeated a job, the episodes have missed the queue's recovery, and
+/// may have missed it after the other faults too.
+pub fn may_hide_repetition(table: &FaultTable, row: &FaultRow) -> bool {
+    let has_missed_recovery = table.rows.iter().any(|crashes| {
+        crashes.fault == Some(FaultKind::Crash)
+            && crashes.points > 0
+            && crashes.points_hit == crashes.points
+            && crashes.violated.is_none()
+            && crashes.repetition.is_none()
+    });
+    row.may_miss_repetition()
+        || (has_missed_recovery && row.fault.is_some() && row.orders != Orders::All)
+}
+
 /// Returns what the runs of a row have shown. Under the contract of a job queue, that is how often a
 /// job is handled, in capital letters if it fails the check.
-fn result(row: &FaultRow, has_contract: bool) -> String {
+fn result(table: &FaultTable, row: &FaultRow) -> String {
+    let has_contract = table.has_contract;
     match (&row.violated, &row.repetition) {
         (Some(property), _) if has_contract && property.is_stated_as(NO_JOB_IS_LOST) => {
             "NEVER".to_owned()
@@ -34,7 +53,9 @@ fn result(row: &FaultRow, has_contract: bool) -> String {
             Some(ms) => format!("twice after a delay of {}", rough_duration_text(ms)),
             None => "twice".to_owned(),
         },
-        (None, None) if has_contract && row.may_miss_repetition() => "at least once".to_owned(),
+        (None, None) if has_contract && may_hide_repetition(table, row) => {
+            "at least once".to_owned()
+        }
         (None, None) if has_contract && row.points_hit < row.points => "once so far".to_owned(),
         (None, None) if has_contract => "once".to_owned(),
         (None, None) => "no violation".to_owned(),
@@ -94,13 +115,7 @@ fn cells(table: &FaultTable) -> Vec<[String; 3]> {
         .rows
         .first()
         .map(|_| ["fault", subject, "checked"].map(str::to_owned));
-    let cells = |row| {
-        [
-            name(row).to_owned(),
-            result(row, table.has_contract),
-            coverage(row),
-        ]
-    };
+    let cells = |row| [name(row).to_owned(), result(table, row), coverage(row)];
     heading
         .into_iter()
         .chain(table.rows.iter().map(cells))
@@ -283,21 +298,24 @@ mod tests {
     fn a_search_that_cannot_see_a_repetition_does_not_rule_it_out() {
         let mut row = queue().rows.remove(3);
         row.orders = Orders::UpToWakeups(2);
-        assert_eq!(result(&row, true), "at least once");
+        assert_eq!(result(&queue(), &row), "at least once");
     }
 
     #[test]
     fn without_the_contract_no_row_claims_anything_about_jobs() {
         let rows = queue().rows;
-        assert_eq!(result(&rows[0], false), "no violation");
-        assert_eq!(result(&rows[2], false), "violated: no job is lost");
+        assert_eq!(result(&FaultTable::default(), &rows[0]), "no violation");
+        assert_eq!(
+            result(&FaultTable::default(), &rows[2]),
+            "violated: no job is lost"
+        );
     }
 
     #[test]
     fn a_violation_overrides_a_tolerated_repetition() {
         let mut row = queue().rows.remove(1);
         row.violated = Some(Property::from_name(ONLY_A_FAULT_REPEATS));
-        assert_eq!(result(&row, true), "TWICE");
+        assert_eq!(result(&queue(), &row), "TWICE");
         assert_eq!(RowObject::new(&row).result, "violated");
     }
 

@@ -25,7 +25,7 @@ pub mod check;
 pub mod diagnose;
 mod excerpt;
 pub mod explain;
-mod faults;
+pub mod faults;
 mod finding;
 pub mod fixes;
 pub mod frame;

@@ -18,7 +18,6 @@ use serde::Serialize;
 
 pub use rowlock_model::call_stack::Orm;
 
-pub use crate::faults::coverage_by_fault;
 use crate::json::{CaseKeys, SCHEMA, line};
 use crate::layout::wrap;
 use crate::style::paint;
