@@ -299,12 +299,6 @@ def test_an_answer_has_no_address_and_no_number(shop):
         assert (answer.status, b"0x" in answer.body) == (status, False)
 
 
-def test_an_argument_that_a_call_returns_is_no_result():
-    item = types.SimpleNamespace()
-    assert answers.of_value(item, [item]).body == b""
-    assert answers.of_value(item).body and answers.of_value("a", ["a"]).body
-
-
 def test_a_request_that_uses_up_the_answer_of_a_mock_gets_no_late_fork(record):
     def test():
         for rate in mock.Mock(return_value=1), mock.Mock(side_effect=[1, 2]):

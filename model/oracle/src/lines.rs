@@ -73,13 +73,6 @@ pub(crate) struct Place {
     pub(crate) path: String,
 }
 
-impl Place {
-    /// Returns whether this is the location of a key of a JSON object, and not of a value.
-    pub(crate) fn is_in_json_key(&self) -> bool {
-        self.path.contains(':')
-    }
-}
-
 /// One compared value from a run: a column of a row, a part of a response or an output, or the text
 /// of an effect outside the database.
 #[derive(Clone, Debug)]

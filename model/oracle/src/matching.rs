@@ -11,13 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::finding::Subject;
 
 use crate::form::{Canonicalizer, Form, count};
-use crate::lines::{Atom, Line, Place, Source};
+use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::summary::{Conflict, Conflicts};
 use crate::{AnswerKind, Oracle};
-
-/// The word that a scan puts in place of each integer in the value that a direct call returns.
-const HIDDEN_INTEGER: &str = "int";
 
 /// A concurrent run, together with the serial runs that it is compared with, and the rules for when
 /// two values, such as generated keys or nearby timestamps, count as equal.
@@ -186,7 +183,7 @@ impl Comparison<'_> {
         {
             return None;
         }
-        if self.is_refused_serially_too(actor, data) || self.lacks_answer_to_compare(at, data) {
+        if self.is_refused_serially_too(actor, data) || self.lacks_answer_to_compare(actor, data) {
             Some(Excuse::GaveWay)
         } else if actor.is_request() {
             self.excuse_of_request(at)
@@ -222,48 +219,21 @@ impl Comparison<'_> {
                 .any(|serial| statuses(serial) == statuses(&self.run))
     }
 
-    /// Returns whether the actor `at` is a direct call that a scan could not start, either in the
+    /// Returns whether `actor` is a direct call that a scan could not start, either in the
     /// concurrent run or in a serial run with the same rows and effects. For example, the scan
     /// cannot load the review for a second `review.delete()`. The application has then given no
     /// answer in one of the two runs.
     ///
-    /// A call that returns `True`, or the same value as when it runs alone, claims to have done its
-    /// work, so it is never omitted.
-    fn lacks_answer_to_compare(&self, at: usize, data: &Form) -> bool {
-        let actor = &self.run.actors[at];
+    /// A call that returns `True` claims to have done its work, so it is never omitted.
+    fn lacks_answer_to_compare(&self, actor: &Actor, data: &Form) -> bool {
         let is_unstarted =
             |each: &Actor| each.class == actor.class && each.answer.is_of_unstarted_call();
         is_unstarted(actor)
             || (actor.is_request()
                 && !actor.answer.is_true()
-                && !self.returns_usual_value(at)
                 && self
                     .complete_runs_with(data)
                     .any(|serial| serial.actors.iter().any(is_unstarted)))
-    }
-
-    /// Returns whether the direct call `at` has succeeded with the same value as when it runs alone.
-    /// A value that has only integers does not count, because the scan hides those: Django's
-    /// `delete()` seems to return the same whether it has deleted one row or none.
-    fn returns_usual_value(&self, at: usize) -> bool {
-        let is_shown = |(place, atom): &(Place, Atom)| {
-            !place.is_in_json_key()
-                && !matches!(atom, Atom::Word(word) if &**word == HIDDEN_INTEGER)
-        };
-        let value = |outcome: &Outcome, actor: usize| {
-            let cells = outcome
-                .lines_from(Source::Answer(actor))
-                .flat_map(Line::contents);
-            let shown = cells.filter(|cell| cell.atoms.iter().any(is_shown));
-            Vec::from_iter(shown.map(|cell| self.forms.erased_cell(cell)))
-        };
-        let actor = &self.run.actors[at];
-        let own = value(&self.run, at);
-        !actor.answer.reports_failure()
-            && !own.is_empty()
-            && self
-                .runs_alone(&actor.class)
-                .any(|alone| value(alone, 0) == own)
     }
 
     fn excuse_of_request(&self, at: usize) -> Option<Excuse> {

@@ -43,8 +43,7 @@ fn record(summary: &mut StatementSummary, text: &str, is_in_transaction: &mut bo
 /// Parses `POST /a 200 BODY`, `POST /a 303 LOCATION`, `exit 0 OUTPUT`, `trace 1`, `excused`, `script`, or `stopped SQLSTATE`
 /// for a script.
 fn answer(text: &str) -> Answer {
-    let is_request = text.contains(" /") || text.starts_with("call ");
-    let mut words = text.splitn(if is_request { 4 } else { 3 }, ' ');
+    let mut words = text.splitn(if text.contains(" /") { 4 } else { 3 }, ' ');
     let mut next = || words.next().unwrap_or_default();
     match next() {
         "exit" => Answer::of_exit(Ok(next().parse().unwrap()), "", &[]).with_output(next()),
@@ -797,24 +796,6 @@ fn only_one_call_may_claim_to_have_used_up_its_argument() {
         ("t(n):", &[REDEEM, "=> call redeem 202"], "holds"),
         ("t(n):", &[REDEEM, REDEEM], "answer response:status"),
     ]);
-}
-
-#[test]
-fn only_one_call_may_return_the_value_of_a_row_that_it_deletes() {
-    let call = |value: &str| format!(r#"DELETE FROM t => call redeem 200 {{"result":{value}}}"#);
-    let counts = r#"["int",{"shop.Token":"int"}]"#;
-    for (first, second, expected) in [
-        (r#""User""#, r#""User""#, "answer response:status"),
-        (r#""User""#, r#""gone""#, "holds"),
-        (counts, counts, "holds"),
-        (counts, r#"["int",{}]"#, "holds"),
-    ] {
-        Program::new(
-            "t(n): 1",
-            [("t(n):", &*call(first)), ("t(n):", "=> call redeem 404")],
-        )
-        .assert(&[("t(n):", &[&call(first), &call(second)], expected)]);
-    }
 }
 
 #[test]

@@ -10,7 +10,6 @@ from __future__ import annotations
 import dis
 import enum
 import traceback
-from collections.abc import Iterable
 from json import dumps, loads
 from types import TracebackType
 from typing import Any
@@ -45,15 +44,10 @@ def status_of(value: object) -> int:
     return next((status for each, status in _CONSTANTS if value is each), RETURNED)
 
 
-def of_value(value: object, arguments: Iterable[object] = ()) -> Response:
-    # An object that the caller has passed tells it nothing new, as when `remove(item)` returns the
-    # item.
-    if any(value is each for each in arguments) and outline(value) == type(value).__name__:
-        return Response(RETURNED)
+def of_value(value: object) -> Response:
     # Every integer is replaced by the string "int", so that it is not compared. Even correct code
     # can return a number that depends on the order of concurrent calls, such as a count of rows, or
-    # a balance that it reads again after its commit. `HIDDEN_INTEGER` in
-    # model/oracle/src/matching.rs has the same text.
+    # a balance that it reads again after its commit.
     result = loads(dumps(outline(value)), parse_int=lambda _: "int")
     body = dumps({"result": result})
     return Response(status_of(value), body=body.encode())

@@ -201,9 +201,7 @@ class Call(Request):
         except (Exception, SystemExit) as error:
             is_expected = self.hints["has_raised"]
             return answers.of_exception(error, is_expected=is_expected, retried=self._retried)
-        if not self._has_result:
-            return Response(answers.FINISHED)
-        return answers.of_value(value, self.arguments.values())
+        return answers.of_value(value) if self._has_result else Response(answers.FINISHED)
 
     def replay(self) -> Response:
         return self.database.replay_call(self)
