@@ -43,7 +43,6 @@ fn check(setup: &str, sql: &str, format: &str) -> (String, String) {
     fs::write(directory.path().join("t.toml"), scenario).unwrap();
     let mut command = crate::rowlock_command();
     command.args(["check", "t.toml", "--html=t.html", "--format", format]);
-    command.arg("--fixes=auto");
     let output = command.current_dir(&directory).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let html = fs::read_to_string(directory.path().join("t.html")).unwrap();
@@ -80,11 +79,6 @@ fn text_and_html_quote_the_check_and_the_act() {
     ] {
         assert!(text.contains(part), "{part}\n{text}");
     }
-    let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    assert!(
-        words.contains("at queue.sql:6 and the UPDATE at queue.sql:9"),
-        "{text}"
-    );
     for part in ["queue.sql:6", "queue.sql:9", "called from t.toml:8"] {
         assert!(html.contains(part), "{part}");
     }

@@ -125,3 +125,22 @@ if db.execute(take + "SET until = excluded.until WHERE lease.until < now()").row
     options = [table, "--at-most-once=job * handled"]
     report = rowlock_run(tmp_path, options, sys.executable, "worker.py").stdout
     assert "Expired lease" in report, report
+
+
+def test_advice_names_the_lines_inside_a_stored_function(tmp_path):
+    function = """\
+CREATE FUNCTION claim() RETURNS int LANGUAGE plpgsql AS $$ DECLARE job int; BEGIN
+  SELECT n INTO job FROM counter WHERE n > 0;
+  UPDATE counter SET n = -job WHERE abs(n) = job;
+RETURN job; END $$;
+"""
+    worker = """\
+db = psycopg.connect(URL, autocommit=True)
+while True:
+    if (job := db.execute("SELECT claim()").fetchone())[0]:
+        handle(job)
+    time.sleep(1)
+"""
+    (tmp_path / "claim.sql").write_text(function)
+    report = report_of(tmp_path, worker, "--setup=claim.sql", "--only-series=1")
+    assert "between the query at claim.sql:2 and the UPDATE at claim.sql:3" in report
