@@ -11,7 +11,7 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    python3 -m pip wheel --no-cache-dir --no-deps --wheel-dir /wheels ./python
+    python3 -m pip wheel --no-cache-dir --no-deps --wheel-dir /wheels ./packages/python
 
 FROM python:3.13-slim-bookworm
 COPY --from=build /wheels /opt/rowlock

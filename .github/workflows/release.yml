@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
-        run: test "$GITHUB_REF_NAME" = "v$(release/version)"
+        run: test "$GITHUB_REF_NAME" = "v$(packages/release/version)"
       - run: rustup default 1.95
       - name: Build each crate from its package
         run: .ci/deep packages
@@ -48,11 +48,11 @@ jobs:
       - name: Build the wheel
         uses: PyO3/maturin-action@v1
         with:
-          working-directory: python
+          working-directory: packages/python
           target: ${{ matrix.target }}
           manylinux: "2_28"
           rust-toolchain: "1.95"
-          args: --locked --profile lto --out ../wheels
+          args: --locked --profile lto --out ../../wheels
       - uses: actions/upload-artifact@v5
         with:
           name: wheel-${{ matrix.target }}
@@ -71,7 +71,7 @@ jobs:
           pattern: wheel-*
           merge-multiple: true
           path: dist
-      - run: release/pack dist
+      - run: packages/release/pack dist
       - uses: actions/upload-artifact@v5
         with:
           name: packages
@@ -96,7 +96,7 @@ jobs:
         with:
           name: packages
           path: dist
-      - run: release/test dist
+      - run: packages/release/test dist
 
   # The action scans the fixed version of an example, which must have no finding.
   action:
@@ -152,7 +152,7 @@ jobs:
         with:
           name: packages
           path: dist
-      - run: release/publish npm dist
+      - run: packages/release/publish npm dist
         env:
           NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
 
@@ -165,7 +165,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup default 1.95
-      - run: release/publish crates
+      - run: packages/release/publish crates
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 

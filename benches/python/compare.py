@@ -86,7 +86,7 @@ def time_rowlock(arguments):
     environment = {
         **os.environ,
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-        "PYTHONPATH": str(HERE.parents[1] / "python" / "src"),
+        "PYTHONPATH": str(HERE.parents[1] / "packages/python/src"),
         "ROWLOCK_BIN": str(arguments.binary.resolve()),
         "WORKLOAD": arguments.workload,
     }

@@ -1,5 +1,5 @@
 //! Tests the source locations of counterexamples in the formats for other tools. The stack loggers for
-//! Python and Node.js need drivers, and are tested in `python/tests/test_locations.py`.
+//! Python and Node.js need drivers, and are tested in `packages/python/tests/test_locations.py`.
 
 use std::fs;
 

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 const SWEEP: &str = "UPDATE item SET n = n + 1 WHERE due >= 10";
 
-const SCENARIO: &str = include_str!("../../embedded/tests/library/sweep.toml");
+const SCENARIO: &str = include_str!("../../packages/embedded/tests/library/sweep.toml");
 
 /// The results of PostgreSQL 15 when it scans the table for both updates, as it does after
 /// `ANALYZE`. If either update uses the index, both transactions commit.

@@ -5,7 +5,7 @@ const assert = require("node:assert/strict");
 const { readFileSync, statSync, writeFileSync } = require("node:fs");
 const path = require("node:path");
 const { after, afterEach, before } = require("node:test");
-const { test } = require("../../npm/tests/support.cjs");
+const { test } = require("../../packages/npm/tests/support.cjs");
 const { directory, launch, report, rowlock } = require("./support");
 
 let browser, page;

@@ -7,7 +7,7 @@ const { tmpdir } = require("node:os");
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
 const { chromium } = require("playwright-core");
-const { timeout } = require("../../npm/tests/support.cjs");
+const { timeout } = require("../../packages/npm/tests/support.cjs");
 
 const directory = mkdtempSync(path.join(tmpdir(), "rowlock-browser-"));
 process.on("exit", () => rmSync(directory, { recursive: true }));

@@ -25,7 +25,7 @@ fn fences(markdown: &str, language: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The scenarios of the tutorials name other files, and `python/tests/test_docs.py` runs them.
+/// The scenarios of the tutorials name other files, and `packages/python/tests/test_docs.py` runs them.
 #[test]
 fn every_scenario_in_the_documentation_is_valid() {
     let mut examples = fences(include_str!("../../docs/reference/scenario.md"), "toml");

@@ -73,7 +73,9 @@ fn a_feature_compiles_only_what_it_provides() {
 /// version of SQLite in a project. `cargo tree` does not show such a dependency.
 #[test]
 fn only_one_feature_makes_cargo_resolve_sqlite() {
-    let manifest: toml::Table = read(Path::new("embedded/Cargo.toml")).parse().unwrap();
+    let manifest: toml::Table = read(Path::new("packages/embedded/Cargo.toml"))
+        .parse()
+        .unwrap();
     for (feature, enabled) in manifest["features"].as_table().unwrap() {
         let mut enabled = enabled
             .as_array()

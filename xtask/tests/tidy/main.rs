@@ -141,18 +141,17 @@ fn every_code_fence_has_its_own_line() {
 
 #[test]
 fn paths_in_documents_exist() {
-    const FOLDERS: [&str; 14] = [
+    const FOLDERS: [&str; 13] = [
         "model",
         "scenarios",
         "sim",
         "real",
         "reports",
         "benches",
-        "embedded",
+        "packages",
         "pipeline",
         "cli",
         "examples",
-        "fuzz",
         "xtask",
         "docs",
         ".ci",

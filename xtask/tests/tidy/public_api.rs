@@ -9,7 +9,10 @@ use crate::{read, root};
 
 #[test]
 fn exports_match_the_golden_files() {
-    for (package, name) in [("rowlock", "rowlock"), ("embedded", "rowlock_embedded")] {
+    for (package, name) in [
+        ("packages/rowlock", "rowlock"),
+        ("packages/embedded", "rowlock_embedded"),
+    ] {
         let directory = Path::new(package).join("src");
         let items = parse(&directory.join("lib.rs"));
         let mut exports = Vec::new();

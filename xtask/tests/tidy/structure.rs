@@ -536,7 +536,7 @@ fn only_two_published_crates_may_have_unsafe_code() {
     let members = members.map(|member| member.as_str().unwrap());
     assert_eq!(
         BTreeSet::from_iter(members.filter(has_own_lints)),
-        BTreeSet::from(["fuzz", "rowlock", "wire/supervisor"])
+        BTreeSet::from(["packages/rowlock", "wire/supervisor", "xtask/fuzz"])
     );
 }
 

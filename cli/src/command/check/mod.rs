@@ -17,7 +17,7 @@ use crate::progress::ProgressBar;
 use crate::{args, config, interrupt};
 
 /// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
-/// Raise the revision, here and in `rowlock/src/command.rs`, when an older command would misunderstand
+/// Raise the revision, here and in `packages/rowlock/src/command.rs`, when an older command would misunderstand
 /// the crate.
 const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3");
 

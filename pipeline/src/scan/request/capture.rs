@@ -59,7 +59,7 @@ pub(crate) struct Origin {
 ///
 /// A direct [call](Self::is_call) of the application's code is a request too. Its route and its
 /// path are the name of the function, and its status encodes how the call has ended; see
-/// `python/src/rowlock/_scan/answers.py`.
+/// `packages/python/src/rowlock/_scan/answers.py`.
 #[derive(Clone, Debug)]
 pub(crate) struct Captured {
     pub(crate) method: String,
