@@ -257,7 +257,7 @@ impl FaultRow {
 
     /// Returns whether the row rests only on a search that has left out later polls. Such a search
     /// does not see a job repeated once its lease has expired.
-    pub fn may_miss_repetition(&self) -> bool {
+    fn may_miss_repetition(&self) -> bool {
         self.fault.is_some()
             && self.is_checked()
             && self.episodes == 0
@@ -300,6 +300,24 @@ impl FaultTable {
             at
         });
         &mut self.rows[at]
+    }
+
+    /// Returns whether a job may be repeated after the fault of `row`, even if no run has shown that.
+    ///
+    /// A crash just before a job is reported as handled leaves the same rows as a crash just after it. A
+    /// queue that recovers the job from the first must therefore repeat it after the second. If crashes at
+    /// all points have neither lost nor repeated a job, the episodes have missed the queue's recovery, and
+    /// may have missed it after the other faults too.
+    pub fn may_hide_repetition(&self, row: &FaultRow) -> bool {
+        let has_missed_recovery = self.rows.iter().any(|crashes| {
+            crashes.fault == Some(FaultKind::Crash)
+                && crashes.points > 0
+                && crashes.points_hit == crashes.points
+                && crashes.violated.is_none()
+                && crashes.repetition.is_none()
+        });
+        row.may_miss_repetition()
+            || (has_missed_recovery && row.fault.is_some() && row.orders != Orders::All)
     }
 
     /// Adds the results of another stage of the same check. Of two counts of points, the

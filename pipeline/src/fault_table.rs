@@ -3,7 +3,6 @@
 
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::scope::counted;
-use rowlock_reports::faults::may_hide_repetition;
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
 
@@ -62,7 +61,7 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         } else if checked != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
-        headline += if rows().any(|row| row.repetition.is_some() || may_hide_repetition(table, row))
+        headline += if rows().any(|row| row.repetition.is_some() || table.may_hide_repetition(row))
         {
             "no job is lost, and only a fault repeats one"
         } else {

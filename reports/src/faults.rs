@@ -18,24 +18,6 @@ fn name(row: &FaultRow) -> &'static str {
     row.fault.map_or("none", FaultKind::name)
 }
 
-/// Returns whether a job may be repeated after the fault of `row`, even if no run has shown that.
-///
-/// A crash just before a job is reported as handled leaves the same rows as a crash just after it. A
-/// queue that recovers the job from the first must therefore repeat it after the second. If crashes at
-/// all points have neither lost nor repeated a job, the episodes have missed the queue's recovery, and
-/// may have missed it after the other faults too.
-pub fn may_hide_repetition(table: &FaultTable, row: &FaultRow) -> bool {
-    let has_missed_recovery = table.rows.iter().any(|crashes| {
-        crashes.fault == Some(FaultKind::Crash)
-            && crashes.points > 0
-            && crashes.points_hit == crashes.points
-            && crashes.violated.is_none()
-            && crashes.repetition.is_none()
-    });
-    row.may_miss_repetition()
-        || (has_missed_recovery && row.fault.is_some() && row.orders != Orders::All)
-}
-
 /// Returns what the runs of a row have shown. Under the contract of a job queue, that is how often a
 /// job is handled, in capital letters if it fails the check.
 fn result(table: &FaultTable, row: &FaultRow) -> String {
@@ -53,7 +35,7 @@ fn result(table: &FaultTable, row: &FaultRow) -> String {
             Some(ms) => format!("twice after a delay of {}", rough_duration_text(ms)),
             None => "twice".to_owned(),
         },
-        (None, None) if has_contract && may_hide_repetition(table, row) => {
+        (None, None) if has_contract && table.may_hide_repetition(row) => {
             "at least once".to_owned()
         }
         (None, None) if has_contract && row.points_hit < row.points => "once so far".to_owned(),
