@@ -32,9 +32,6 @@ pub struct LiveScope {
     /// all of them. A series is a sequence of episodes (random batches of jobs and faults) after
     /// one start of the workers.
     pub series: Option<u32>,
-    /// The number of [steps](crate::work) that this series was allowed to use, or 0 if the verdict
-    /// covers all series.
-    pub series_steps: u64,
 }
 
 /// Statistics on the jobs, events and injected faults of a check in the [live mode](crate::live).

@@ -419,7 +419,6 @@ pub(super) fn combine(
     if found.verdict.violation().is_none() {
         if let Some(scope) = &mut found.scope.live {
             scope.series = options.series;
-            scope.series_steps = 0;
         }
         notes.extend(enqueue_hint(case, options));
         notes.extend(

@@ -150,7 +150,6 @@ impl Explorer {
         found.scope.live = Some(LiveScope {
             seed: series.seed,
             series: Some(series.number),
-            series_steps: series.steps,
         });
         Ok((found, episodes))
     }
