@@ -41,9 +41,14 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    /// Plans the faults of one kind for the writes and events among `places`, in the order in which
-    /// the workers reach them after a job arrives. The job's own steps thus come before periodic
-    /// maintenance. A pause or an outage lasts for up to `longest` microseconds.
+    /// Plans the faults of one kind for the writes and events among `places`, which are in the order
+    /// in which the workers reach them after a job arrives.
+    ///
+    /// The budget can end a sweep early, so it begins at the last write before the handler: a fault
+    /// there loses the job if that write or an earlier one has acknowledged it. The earlier places
+    /// follow in reverse order, then the handler, the job's other steps and periodic maintenance.
+    ///
+    /// A pause or an outage lasts for up to `longest` microseconds.
     pub(super) fn new(
         kind: FaultKind,
         places: &[Place],
@@ -115,7 +120,9 @@ impl Sweep {
         // The idle outages use `OutageForm::nth(0)`.
         let mut outages = usize::from(has_producer);
         let mut places = Vec::from_iter(places.iter().copied().enumerate());
-        if !has_producer {
+        if has_producer {
+            places[..claim.map_or(0, |claim| claim + 1)].reverse();
+        } else {
             // The places then begin with the start of the workers, and not with the arrival of a job.
             places.rotate_left(claim.unwrap_or(0));
         }
@@ -255,6 +262,13 @@ mod tests {
     }
 
     #[test]
+    fn the_last_write_before_the_handler_is_struck_first() {
+        use PlaceKind::{Event, Write};
+        let mut sweep = sweep_of(FaultKind::Crash, &[Write, Write, Write, Event, Write], true);
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 2, 1, 4, 5]);
+    }
+
+    #[test]
     fn the_writes_of_a_starting_worker_follow_those_of_its_job() {
         use PlaceKind::{Event, Write};
         let mut sweep = sweep_of(FaultKind::Crash, &[Write, Write, Write, Event], false);
@@ -298,7 +312,7 @@ mod tests {
         let slow = faults.filter(|fault| fault.injection == Injection::SlowReply);
         assert_eq!(
             Vec::from_iter(slow.map(|fault| fault.place.site)),
-            [1, 2, 4]
+            [2, 1, 4]
         );
     }
 
