@@ -126,6 +126,8 @@ pub(super) struct Deployment {
     pub(super) jobs: u32,
     /// The highest number of a job that a worker may have been handling while a timer was late.
     pub(super) delayed_jobs: u32,
+    /// Whether a worker has begun to handle a job in a [punctual](Plan::is_punctual) episode.
+    pub(super) is_punctual: bool,
     /// The length of the path at the first tolerated repetition of a job.
     pub(super) first_repetition: Option<usize>,
     /// The process that adds the jobs.

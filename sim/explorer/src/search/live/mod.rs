@@ -173,8 +173,8 @@ struct Failure {
     needs_fault: bool,
     /// The highest number of a job whose repetition was tolerated in this run.
     excused_jobs: u32,
-    /// Whether the failure is the repetition of a job that late timers may have caused.
-    is_in_doubt: bool,
+    /// The number of the repeated job, if the failure is a repetition that late timers may have caused.
+    delayed_job: Option<u32>,
 }
 
 impl Failure {
@@ -599,8 +599,8 @@ impl<'a> SeriesRun<'a> {
         }
         let struck = plan.fault.filter(|_| self.tally.strike == Strike::Hit);
         self.plans.push(plan);
-        if matches!(&result, Err(Halt::Failed(failure)) if failure.is_in_doubt) {
-            result = self.repeat_on_time();
+        if let Err(Halt::Failed(failure)) = result {
+            result = self.repeat_on_time(failure);
         }
         if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
             self.tally.counts.episodes += 1;
@@ -626,15 +626,28 @@ impl<'a> SeriesRun<'a> {
         reason.map_or(Ok(()), |reason| Err(Halt::stopped(reason)))
     }
 
-    /// Repeats the current run, in which a job was handled again after late timers, with timers that
-    /// fire on time. If it then passes, the repetition is attributed to a delay.
-    fn repeat_on_time(&mut self) -> Result<(), Halt> {
-        let mut plans = std::mem::take(&mut self.plans);
-        for plan in &mut plans {
-            plan.is_punctual = true;
+    /// Returns `failure`, unless a job was handled again after late timers. Such a run is repeated with
+    /// timers that fire on time. If it then passes, the repetition is attributed to a delay.
+    ///
+    /// The two runs take the same steps at least until a worker first writes or reports an event in
+    /// the episode that has added the repeated job. A run that differed from its start would usually
+    /// pass merely because it misses a rare race.
+    fn repeat_on_time(&mut self, failure: Box<Failure>) -> Result<(), Halt> {
+        let mut plans = failure.deployment.plans.clone();
+        if !failure
+            .delayed_job
+            .is_some_and(|job| plan::make_punctual(&mut plans, job))
+        {
+            return Err(Halt::Failed(failure));
         }
+        self.forget();
+        self.deployments = failure.deployment.number;
         let result = self.rerun(&plans);
         self.plans = plans;
+        if let Err(Halt::Failed(other)) = result {
+            // This may be the repetition of an earlier job, whose timers are still late.
+            return self.repeat_on_time(other);
+        }
         if matches!(result, Err(Halt::OutOfBudget)) {
             let reason = "the budget has run out before it was known why a job was handled twice";
             return Err(Halt::stopped(reason.to_owned()));
@@ -753,8 +766,9 @@ impl<'a> SeriesRun<'a> {
 
     fn failure(&mut self, property: Property) -> Box<Failure> {
         let repeated = self.run.global.findings.repeated_job.take();
-        let is_in_doubt = property.is_stated_as(ONLY_A_FAULT_REPEATS)
-            && repeated.is_some_and(|job| job <= self.deployment.delayed_jobs);
+        let delayed_job = repeated.filter(|job| {
+            property.is_stated_as(ONLY_A_FAULT_REPEATS) && *job <= self.deployment.delayed_jobs
+        });
         Box::new(Failure {
             property,
             path: self.run.global.state.path.clone(),
@@ -763,7 +777,7 @@ impl<'a> SeriesRun<'a> {
             wait_micros: None,
             needs_fault: false,
             excused_jobs: self.run.global.config.excused_jobs,
-            is_in_doubt,
+            delayed_job,
         })
     }
 

@@ -236,7 +236,8 @@ pub(super) struct Plan {
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(super) runs_once: bool,
-    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done.
+    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done. In the
+    /// first such episode of a run, this begins when a worker writes or reports an event.
     pub(super) is_punctual: bool,
     /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
     pub(super) awaits_repetition: bool,
@@ -244,6 +245,20 @@ pub(super) struct Plan {
     pub(super) awaits_listeners: bool,
     /// The worker that must handle the job of this episode without the others.
     pub(super) solo: Option<Solo>,
+}
+
+/// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual), and all later ones.
+/// Jobs are counted from 1. Returns whether that has changed a plan.
+pub(super) fn make_punctual(plans: &mut [Plan], job: u32) -> bool {
+    let mut jobs = 0;
+    let mut has_changed = false;
+    for plan in plans {
+        jobs += plan.arrivals.len();
+        if jobs >= job as usize {
+            has_changed |= !std::mem::replace(&mut plan.is_punctual, true);
+        }
+    }
+    has_changed
 }
 
 /// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
@@ -444,6 +459,17 @@ impl Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_episodes_before_a_repeated_job_keep_their_timers() {
+        let mut plans = [1, 2, 0, 1].map(|jobs| Plan::orderly(&mut Sampler::new(1, 0), jobs, None));
+        assert!(make_punctual(&mut plans, 3));
+        assert!(!make_punctual(&mut plans, 2));
+        assert_eq!(
+            plans.map(|plan| plan.is_punctual),
+            [false, true, true, true]
+        );
+    }
 
     fn faults(kind: FaultKind, bounds: &Bounds) -> Vec<Fault> {
         let place = |kind| Place {

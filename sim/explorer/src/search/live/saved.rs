@@ -169,7 +169,7 @@ impl SeriesRun<'_> {
             }
             _ => self.rerun(plans),
         };
-        let mut failure = match result {
+        let failure = match result {
             Err(Halt::Failed(failure)) => failure,
             Err(Halt::Discarded(_) | Halt::JobInDoubt) => {
                 return Err(inconclusive("its episode is inconclusive"));
@@ -182,18 +182,11 @@ impl SeriesRun<'_> {
                 "a property fails when one worker runs alone, possibly for another reason",
             ));
         }
-        if failure.is_in_doubt && !played.iter().all(|plan| plan.is_punctual) {
-            self.plans.clone_from(played);
-            self.deployments = saved.deployment;
-            match self.repeat_on_time() {
-                Err(Halt::Failed(_)) => {}
-                _ => {
-                    return Err(inconclusive(
-                        "a job is handled twice, but possibly only because timers fire late",
-                    ));
-                }
-            }
-        }
+        let Err(Halt::Failed(mut failure)) = self.repeat_on_time(failure) else {
+            return Err(inconclusive(
+                "a job is handled twice, but possibly only because timers fire late",
+            ));
+        };
         failure.needs_fault = saved.needs_fault;
         Err(Halt::Failed(failure))
     }

@@ -306,6 +306,7 @@ impl Episode<'_> {
     pub(super) fn wait(&mut self, is_busy: bool) -> Result<Option<Outcome>, PathAbort> {
         let now = self.now();
         self.deployment.is_ready = true;
+        self.deployment.is_punctual |= self.plan.is_punctual && self.waiting.is_handling;
         // The timers of a worker that has just started must not be as late as after a long quiet time.
         if self.late_start.take_if(|due| *due <= now).is_some() && !self.plan.runs_once {
             self.waiting.note_progress(now);
@@ -503,7 +504,7 @@ impl Episode<'_> {
 
     /// Returns for how many steps without progress the plan requires timers to fire on time.
     fn punctual_steps(&self) -> usize {
-        usize::from(self.plan.is_punctual) * QUIET_STEPS_MAX
+        usize::from(self.plan.is_punctual && self.deployment.is_punctual) * QUIET_STEPS_MAX
     }
 
     /// Returns by how many microseconds the next timers may fire late, after `quiet_steps` steps
