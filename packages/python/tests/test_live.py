@@ -1,5 +1,6 @@
 """The live mode, with a function that polls forever."""
 
+import contextlib
 import functools
 import sys
 import time
@@ -69,6 +70,45 @@ def test_workers_whose_polls_are_apart_race_without_a_fault(rowlock):
     rowlock.setup(f"{SCHEMA}; CREATE SEQUENCE starts").process(claim, count=2).faults("none")
     rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled").budget(5000)
     rowlock.assert_violated("only a fault repeats a job")
+
+
+def serializable_queue(rowlock, attempts):
+    """Returns the check of a worker that tries this many times to delete a finished job."""
+
+    def execute(connection, *statement):
+        with contextlib.suppress(psycopg.errors.SerializationFailure):
+            with connection.transaction():
+                row = connection.execute(*statement).fetchone()
+            return row
+
+    def lease(url):
+        claim = (
+            "UPDATE job SET due = now() + interval '10 minutes' "
+            "WHERE id = (SELECT min(id) FROM job WHERE due <= now()) RETURNING id"
+        )
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+            while True:
+                if job := execute(connection, claim):
+                    report(f"job {job[0]} handled")
+                    for _ in range(attempts):
+                        if execute(connection, "DELETE FROM job WHERE id = %s RETURNING id", job):
+                            break
+                time.sleep(1)
+
+    rowlock.setup("CREATE TABLE job (id int, due timestamptz)").process(lease, count=2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n}, now())").handled("job {n} handled")
+    return rowlock.faults("delay").budget(10000)
+
+
+def test_late_timers_do_not_excuse_an_acknowledgment_that_fails_in_a_rare_race(rowlock):
+    result = serializable_queue(rowlock, attempts=1).assert_violated("only a fault repeats a job")
+    assert "error 40001" in result.report
+
+
+def test_a_pass_says_that_larger_tables_can_cause_more_serialization_failures(rowlock):
+    result = serializable_queue(rowlock, attempts=100).assert_no_violation()
+    assert "a worker got a serialization failure" in result.report
 
 
 def test_a_session_is_terminated_while_it_guards_a_job(rowlock):

@@ -186,6 +186,8 @@ pub(super) struct Tally {
     pub(super) jobs_in_doubt: u64,
     /// The first error of invalid SQL, with the label of the worker that got it.
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
+    /// Whether a worker has got a serialization failure.
+    pub(super) has_serialization_failure: bool,
     pub(super) statements: Statements,
     /// The names of the end conditions that were not satisfied at some time in an episode.
     pub(super) unmet: BTreeSet<String>,
@@ -1112,6 +1114,8 @@ impl<'a> Episode<'a> {
             let first = &mut self.tally.invalid_sql;
             first.get_or_insert_with(|| (Arc::clone(label), error.clone()));
         }
+        self.tally.has_serialization_failure |=
+            error.is_some_and(|e| e.class == ErrorClass::Serialization);
         let has_lost_session = error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
         let has_failed =
             matches!(choice, Choice::Crash(_)) || emitted(global, process, RESTART_EVENT).is_some();

@@ -36,7 +36,6 @@ mod waiting;
 
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceLevel;
-use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::LiveScope;
@@ -44,6 +43,7 @@ use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 use rowlock_model::work::{self, Allowance};
+use rowlock_model::{Dialect, Property};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
 use self::plan::{
@@ -326,6 +326,15 @@ impl<'a> SeriesRun<'a> {
         } else {
             notes.extend(self.run.pool_note());
             notes.extend(self.run.difference_notes());
+            // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.
+            if tally.has_serialization_failure && self.run.global.db.dialect() == Dialect::Postgres
+            {
+                notes.push(Note::assumption(
+                    "a worker got a serialization failure (40001); at SERIALIZABLE, the query plans \
+                     for larger tables can make its other transactions fail too, which the episodes \
+                     did not try, so make sure that it retries the one that finishes a job",
+                ));
+            }
         }
         let mut key_steps = KeySteps::default();
         let mut saved = None;
