@@ -1,5 +1,5 @@
 //! Measures Rowlock's claim library and its peers in turns on one temporary server, and prints the
-//! ratios of their throughputs as Markdown. `docs/how-to/claims.md` describes the method.
+//! ratios of their throughputs as Markdown. `docs/how-to/throughput.md` describes the method.
 
 mod graphile_peer;
 mod library;

@@ -280,7 +280,7 @@ class Runs(ABC):
 
 
 class BoundedRuns(Runs):
-    """The runs that Rowlock promises to cover; see "Delays" in docs/how-to/virtual-time.md.
+    """The runs that Rowlock promises to cover; see "Delays" in docs/reference/faults.md.
 
     A process gets its replies in the order of its requests, and time passes only while all
     processes wait. Each `Delay` is one exception to these rules. It ends whenever the clock has
