@@ -1,5 +1,5 @@
 //! Measures Rowlock's claim library and its peers in turns on one temporary server, and prints the
-//! ratios of their throughputs as Markdown. `docs/how-to/throughput.md` describes the method.
+//! ratios of their throughputs as Markdown. `README.md` describes the method.
 
 mod graphile_peer;
 mod library;
@@ -22,7 +22,7 @@ const BEGIN_MARKER: &str = "<!-- begin: results of benches/peers -->\n";
 const END_MARKER: &str = "<!-- end: results of benches/peers -->\n";
 
 /// The path of the plot, relative to the directory of the guide.
-const PLOT: &str = "../images/claims.svg";
+const PLOT: &str = "../../docs/images/claims.svg";
 
 /// Compare the throughput of Rowlock's claim library with that of ruststream-sqlx and graphile_worker
 #[derive(Parser)]

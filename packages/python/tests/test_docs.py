@@ -134,7 +134,7 @@ class Sandbox:
             self.environment["PYTEST_PLUGINS"] = "rowlock.pytest_plugin"
         for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS", "PYTEST_DISABLE_PLUGIN_AUTOLOAD"]:
             self.environment.pop(name, None)
-        # What the README shows is what a newcomer tries first, so all of it is always tested.
+        # What the README shows is what a newcomer tries first, so its slow blocks always run.
         self.runs_slow_blocks = RUN_SLOW or document == "README.md"
 
     def runs(self, block):
@@ -331,6 +331,11 @@ def test_examples(document, tmp_path, request):
         file.write_text(markdown)
     if problems:
         pytest.fail("\n\n".join(problems), pytrace=False)
+
+
+def test_the_first_example_of_the_readme_is_the_one_that_the_guide_to_workers_runs():
+    readme, guide = (ROOT / name for name in ["README.md", "docs/how-to/workers.md"])
+    assert next(blocks(readme.read_text())).text == next(blocks(guide.read_text())).text
 
 
 def test_the_first_test_of_the_python_guide_fails_until_the_row_is_locked(rowlock):
