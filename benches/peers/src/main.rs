@@ -86,7 +86,7 @@ async fn compare(args: &Args) -> Result<(), String> {
             duration: Duration::from_millis(args.duration_ms),
         };
         report.line(&format!(
-            "\n#### {}\n\nEach library made {} runs of {:?} per configuration, with {} rows \
+            "\n### {}\n\nEach library made {} runs of {:?} per configuration, with {} rows \
              waiting. A commit took {:.2?}.",
             bench.database.version(),
             args.repeat,
