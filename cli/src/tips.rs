@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// The place in a scenario file of each setting that is no option of `check`, as the options that
 /// a user may try, and the advice. `KEY` stands for the name of the option as a key.
-const KEYS: [(&[&str], &str); 9] = [
+const KEYS: [(&[&str], &str); 8] = [
     (
         &[
             "cancels",
@@ -38,8 +38,7 @@ const KEYS: [(&[&str], &str); 9] = [
         &["never-reports", "at-most-once", "at-least-once"],
         "add a `[[never]]` or an `[[at_end]]` with `report`",
     ),
-    (&["setup"], "set `setup_file`"),
-    (&["rows"], "set `setup`"),
+    (&["setup", "rows"], "set `setup`"),
     (
         &[
             "allow-no-contention",

@@ -415,9 +415,14 @@ fn a_setup_file_must_be_in_the_project() {
         ("/proc/self/environ", flag, "under /proc"),
         ("/dev/stdin", flag, "under /proc"),
     ] {
-        let run = check(&format!("setup_file = '{path}'"), flags);
-        run.expect(2, &[message, "--> a.toml:4:14"]);
-        assert!(!run.text.contains("hunter2"), "{}", run.text);
+        for (key, position) in [
+            ("setup_file", "--> a.toml:4:14"),
+            ("setup", "--> a.toml:4:9"),
+        ] {
+            let run = check(&format!("{key} = '{path}'"), flags);
+            run.expect(2, &[message, position]);
+            assert!(!run.text.contains("hunter2"), "{}", run.text);
+        }
     }
     check("setup_file = '../../secret'", flag).expect(2, &["hunter2"]);
     for command in [r"\i", r"\ir", r"\copy t from"] {

@@ -135,8 +135,8 @@ fn rows_follow_the_setup() {
         &["violated: never"],
     );
     for (command, last) in [("run", "true"), ("serve", "true"), ("locks", "SELECT 1")] {
-        let misplaced = rowlock(directory.path(), &[command, "--setup", insert, last]);
-        assert_reports(&misplaced, 2, &["pass SQL statements with `--rows`"]);
+        let as_setup = rowlock(directory.path(), &[command, "--setup", insert, last]);
+        assert_reports(&as_setup, 2, &["--> --setup:1:13"]);
         let alone = rowlock(directory.path(), &[command, "--rows", insert, last]);
         assert_reports(&alone, 2, &["--> --rows:1:13"]);
     }

@@ -1,4 +1,4 @@
-//! Tests of `setup_file` and of migrations directories.
+//! Tests of `setup`, `setup_file` and migrations directories.
 
 use std::fs;
 use std::path::Path;
@@ -116,6 +116,57 @@ const MIGRATIONS: [(&str, &str); 4] = [
         "CREATE INDEX CONCURRENTLY ON counter (n); CREATE TABLE other ();",
     ),
 ];
+
+#[test]
+fn the_form_of_a_value_decides_whether_it_is_a_path() {
+    for path in ["db", "shema.sq", "my schema.sql", "./old db", "/a b/c;d"] {
+        assert!(setup::is_path(path), "{path}");
+    }
+    for sql in [
+        "",
+        "SELECT 1",
+        "VACUUM;",
+        "/* a */ VACUUM",
+        "VACUUM\n-- a.sql",
+        "VACUUM; -- a.sql",
+    ] {
+        assert!(!setup::is_path(sql), "{sql}");
+    }
+}
+
+#[test]
+fn the_key_setup_takes_paths_and_sql() {
+    for (value, code, expected) in [
+        (
+            "['db', 'INSERT INTO counter (n) VALUES (0)']",
+            1,
+            "violated: both count",
+        ),
+        ("'bd'", 2, "bd: No such file"),
+    ] {
+        let text = scenario("postgres", &format!("setup = {value}"));
+        let directory = project(&[&MIGRATIONS[..], &[("race.toml", &text)]].concat());
+        assert_contains(
+            &rowlock(&directory, &["check", "race.toml"], code),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn the_option_setup_takes_paths_and_sql() {
+    let table = "CREATE TABLE t (n int)";
+    let directory = project(&[("old db/1_t.sql", table)]);
+    for (value, code, expected) in [
+        (table, 0, "Simulated"),
+        ("./old db", 0, "Simulated"),
+        ("old db", 2, "write `./old db`"),
+        ("shema.sql", 2, "No such file"),
+    ] {
+        let arguments = ["locks", "--setup", value, "DELETE FROM t"];
+        assert_contains(&rowlock(&directory, &arguments, code), expected);
+    }
+}
 
 const SEEDED: &str = "setup_file = '../db'\nsetup = 'INSERT INTO counter (n) VALUES (0)'";
 

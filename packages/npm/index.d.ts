@@ -40,7 +40,7 @@ export interface Options {
 
   /** A shell command that runs before `setup`, typically the migrations. */
   setupCommand?: string;
-  /** The SQL files or directories of migrations that create the initial state. */
+  /** The SQL that creates the initial state, as text or as the paths of files or directories of migrations. */
   setup?: Many<string | URL>;
   /** SQL that runs after `setup`. */
   rows?: Many<string>;

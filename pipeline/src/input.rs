@@ -337,27 +337,33 @@ pub fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     }
 }
 
-/// Reads SQL files and migrations directories as one setup, which ends with the statements in `rows`.
-/// Returns `None` if there are neither.
+/// Returns the SQL in a value of `--setup`, or `None` if the value is a path.
+pub fn setup_sql(value: &Path) -> Option<&str> {
+    value.to_str().filter(|text| !setup::is_path(text))
+}
+
+/// Reads the `values` of `--setup`, which are SQL, files and migrations directories, as one setup that
+/// ends with the statements in `rows`. Returns `None` if both lists are empty.
 ///
 /// # Errors
-/// Fails if a file cannot be read, or if a directory does not contain SQL migrations.
+/// Fails if a file cannot be read, if a directory does not contain SQL migrations, or if a value has the
+/// form of SQL but is also the name of a file.
 pub fn read_setup(
-    paths: &[PathBuf],
+    values: &[PathBuf],
     rows: &[String],
     dialect: Dialect,
 ) -> Result<Option<Setup>, Failure> {
     let mut files = Vec::new();
-    for path in paths {
-        let has_words = path.to_string_lossy().contains(char::is_whitespace);
-        if has_words && !path.exists() && path.extension().is_none_or(|e| e != "sql") {
-            let message = "no such file or directory";
-            return Err(Failure::Files(vec![Diagnostic {
-                help: Some("`--setup` takes a path; pass SQL statements with `--rows`".to_owned()),
-                ..Diagnostic::file(path.display().to_string(), message)
-            }]));
+    for value in values {
+        match setup_sql(value) {
+            None => files.extend(read_setup_files(value)?),
+            Some(name) if value.exists() => {
+                return Err(Failure::Usage(format!(
+                    "--setup: `{name}` would be run as SQL; to read that path, write `./{name}`"
+                )));
+            }
+            Some(sql) => files.push(Source::new("--setup", sql)),
         }
-        files.extend(read_setup_files(path)?);
     }
     files.extend(rows.iter().map(|sql| Source::new("--rows", sql.as_str())));
     Ok(Setup::from_files(&files, dialect))

@@ -34,8 +34,9 @@ Examples:
   rowlock run --setup schema.sql --never 'SELECT * FROM job WHERE runs > 1' \\
       --confirm -- ./worker")]
 pub(crate) struct Args {
-    /// SQL file or migrations directory that creates the initial state (repeatable)
-    #[arg(long, value_name = "PATH")]
+    /// SQL that creates the initial state, as text or as the path of a file or a migrations directory
+    /// (repeatable)
+    #[arg(long, value_name = "PATH|SQL")]
     setup: Vec<PathBuf>,
     /// Shell command that runs before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
@@ -351,12 +352,16 @@ fn process_name(command: &[String]) -> String {
     }
 }
 
-/// Returns the name under which the check is reported: that of its setup, or else of the process.
+/// Returns the name under which the check is reported: that of its setup files, or else of the process.
 fn report_name(args: &Args) -> String {
-    let paths = args.setup.iter().map(|path| path.display().to_string());
-    if args.setup.is_empty() {
+    let paths = args
+        .setup
+        .iter()
+        .filter(|value| input::setup_sql(value).is_none());
+    let paths = Vec::from_iter(paths.map(|path| path.display().to_string()));
+    if paths.is_empty() {
         process_name(&args.command)
     } else {
-        paths.collect::<Vec<_>>().join(" + ")
+        paths.join(" + ")
     }
 }

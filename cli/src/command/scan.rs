@@ -57,8 +57,9 @@ pub(crate) struct Args {
         required_unless_present = "capture"
     )]
     traffic: Vec<String>,
-    /// SQL file or migrations directory that creates the initial state (repeatable)
-    #[arg(long, value_name = "PATH")]
+    /// SQL that creates the initial state, as text or as the path of a file or a migrations directory
+    /// (repeatable)
+    #[arg(long, value_name = "PATH|SQL")]
     setup: Vec<PathBuf>,
     /// Shell command that runs before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]

@@ -28,8 +28,9 @@ pub(crate) struct Args {
     /// Listen on a Unix socket in this directory instead
     #[arg(long, value_name = "DIR", conflicts_with = "port")]
     socket: Option<PathBuf>,
-    /// SQL file or migrations directory to execute before clients connect (repeatable)
-    #[arg(long, value_name = "PATH")]
+    /// SQL that creates the initial state, as text or as the path of a file or a migrations directory
+    /// (repeatable)
+    #[arg(long, value_name = "PATH|SQL")]
     setup: Vec<PathBuf>,
     /// Statement that inserts initial rows, after --setup (repeatable)
     #[arg(long, value_name = "SQL")]

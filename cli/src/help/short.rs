@@ -23,7 +23,7 @@ const SCAN: &[Entry] = &[
         "since",
         "Report only the races that are new since this Git reference",
     ),
-    ("setup", "SQL file or directory of migrations"),
+    ("setup", "SQL file, directory of migrations, or SQL"),
     ("setup_command", "Shell command that creates the tables"),
     (
         "port",
@@ -40,7 +40,7 @@ const SCAN: &[Entry] = &[
 
 const RUN: &[Entry] = &[
     ("command", "The program and its arguments"),
-    ("setup", "SQL file or directory of migrations"),
+    ("setup", "SQL file, directory of migrations, or SQL"),
     ("setup_command", "Shell command that creates the tables"),
     ("rows", "Statement that inserts initial rows"),
     ("request", "HTTP request to send, as 'METHOD PATH [BODY]'"),

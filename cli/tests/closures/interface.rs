@@ -107,6 +107,14 @@ fn the_parts_of_the_setup_run_in_order() {
 }
 
 #[test]
+fn the_setup_can_be_a_path() {
+    let explorer = rowlock::postgres().setup("../examples/sqlx/schema.sql");
+    script(explorer, "reader", &["SELECT 1"])
+        .never("no jobs", "SELECT id FROM job")
+        .assert_violated("no jobs");
+}
+
+#[test]
 fn a_client_starts_in_the_directory_of_the_test() {
     let reader = |_| std::fs::metadata("tests/closures/main.rs").map(|_| rowlock::report("found"));
     let readers = rowlock::postgres().client("reader", reader).count(2);

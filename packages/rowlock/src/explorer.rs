@@ -104,12 +104,16 @@ impl Explorer {
         self
     }
 
-    /// Adds an SQL script to the setup, which creates the initial state.
+    /// Adds SQL to the setup, which creates the initial state. Give the SQL as text, or as the path of
+    /// a file or a directory of migrations. A value is a path if it is one word, ends with `.sql`, or
+    /// starts with `.` or `/`.
     ///
     /// The parts of the setup run in the order of the calls to this method,
     /// [`setup_file`](Self::setup_file) and [`setup_with`](Self::setup_with).
     pub fn setup(self, sql: impl AsRef<str>) -> Explorer {
-        self.add_setup(Table::default().with("sql", sql.as_ref()))
+        let sql = sql.as_ref();
+        let key = if is_path(sql) { "file" } else { "sql" };
+        self.add_setup(Table::default().with(key, sql))
     }
 
     /// Adds an SQL file, or a directory of migrations such as sqlx's, to the setup.
@@ -643,6 +647,14 @@ fn named(name: &str) -> Table {
 fn text(word: &OsStr) -> Result<String, String> {
     let text = word.to_str().map(str::to_owned);
     text.ok_or_else(|| format!("{word:?} is not UTF-8"))
+}
+
+/// Returns whether a value of [`Explorer::setup`] is a path, by the rule of `rowlock run --setup`.
+fn is_path(value: &str) -> bool {
+    let starts_as_path = value.starts_with(['.', '/']) && !value.starts_with("/*");
+    let is_name = !value.contains(char::is_whitespace) || value.ends_with(".sql");
+    let is_one_line = !value.is_empty() && !value.contains('\n');
+    is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }
 
 #[cfg(test)]

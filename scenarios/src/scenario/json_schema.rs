@@ -87,9 +87,9 @@ struct CaseKeys {
     /// The isolation levels to check, or a table of them by database. The default is the server's.
     isolation: Option<Levels>,
     /// An SQL file or a migrations directory, relative to this file, that runs before `setup`.
-    setup_file: Option<SetupFile>,
-    /// A script that creates the initial tables and rows.
-    setup: Option<Sql>,
+    setup_file: Option<Scripts>,
+    /// The SQL that creates the initial state, as text or as the path of a file or a migrations directory.
+    setup: Option<Scripts>,
     /// A program, with its arguments, that runs before `setup_file` and `setup`.
     setup_command: Option<Vec<String>>,
     /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
@@ -241,7 +241,7 @@ struct Process {
     /// The steps, in order.
     step: Option<Vec<Step>>,
     /// An SQL file or a migrations directory, relative to this file. Each statement is a step.
-    sql_file: Option<SetupFile>,
+    sql_file: Option<Scripts>,
     /// An unmodified program to run instead of steps, with its arguments.
     command: Option<Vec<String>>,
     /// With `command`: whether the program may exit with a status other than 0.
@@ -499,14 +499,14 @@ struct SetupStep {
     /// A script.
     sql: Option<Sql>,
     /// An SQL file or a migrations directory, relative to this file.
-    file: Option<SetupFile>,
+    file: Option<Scripts>,
     /// A program, with its arguments.
     command: Option<Vec<String>>,
 }
 
 #[derive(JsonSchema)]
 #[schemars(untagged)]
-enum SetupFile {
+enum Scripts {
     One(String),
     Several(Vec<String>),
     ByDatabase(BTreeMap<String, String>),

@@ -10,7 +10,7 @@ use super::external::{command_line, setup_command};
 use super::reader::{Reader, Table};
 use crate::files::Project;
 use crate::setup::{self, Piece, Setup};
-use crate::source::Source;
+use crate::source::{Source, Text};
 
 /// The maximum size of the setup files of all cases together, in bytes.
 const SETUP_BYTES_MAX: usize = 256 << 20;
@@ -109,13 +109,26 @@ fn steps(
     (steps, Setup::join(pieces, database))
 }
 
-/// Reads the files that `setup_file` names, and appends `setup`.
+/// Reads the files that `setup_file` names, and appends the SQL and the files of `setup`.
 fn script(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Option<Setup> {
-    let sources = read_files(table, "setup_file", database, reader)?;
+    let files = read_files(table, "setup_file", database, reader)?;
     let source = reader.source.clone();
-    let inline = table.text_for_database(reader, "setup", database);
-    let inline = inline.map(|text| Setup::inline(&source, text));
-    Setup::concatenate(&sources, directory(&source), inline, database)
+    let values = values(table, "setup", database, reader);
+    if let ([], [sql]) = (&files[..], &values[..])
+        && !setup::is_path(&sql.text)
+    {
+        return Some(Setup::inline(&source, sql.clone()));
+    }
+    let piece = |file: &Source| Piece::file(file, directory(&source));
+    let mut pieces = Vec::from_iter(files.iter().map(piece));
+    for value in values {
+        if setup::is_path(&value.text) {
+            pieces.extend(read_paths(vec![value], reader)?.iter().map(piece));
+        } else {
+            pieces.push(Piece::inline(&source, value));
+        }
+    }
+    Setup::join(pieces, database)
 }
 
 fn directory(source: &Source) -> &Path {
@@ -130,11 +143,25 @@ pub(super) fn read_files(
     database: Dialect,
     reader: &mut Reader,
 ) -> Option<Vec<Source>> {
-    let paths = if table.holds_list(key) {
+    read_paths(values(table, key, database, reader), reader)
+}
+
+/// Reads a key that holds a string, a list of strings, or a string for each database.
+fn values(
+    table: &mut Table<'_>,
+    key: &'static str,
+    database: Dialect,
+    reader: &mut Reader,
+) -> Vec<Text> {
+    if table.holds_list(key) {
         table.texts(reader, key).unwrap_or_default()
     } else {
         Vec::from_iter(table.text_for_database(reader, key, database))
-    };
+    }
+}
+
+/// Reads files and migrations directories of the scenario's project. Returns `None` if they are too large.
+fn read_paths(paths: Vec<Text>, reader: &mut Reader) -> Option<Vec<Source>> {
     let source = reader.source.clone();
     let base = directory(&source);
     let mut sources = Vec::new();

@@ -39,7 +39,8 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    /// Creates a piece from a whole file, which is named relative to `base`.
+    /// Creates a piece from a whole file, which is named relative to `base`, so that the script does
+    /// not depend on the working directory.
     pub(crate) fn file(file: &Source, base: &Path) -> Piece {
         let path = Path::new(&*file.path);
         let name = path.strip_prefix(base).unwrap_or(path).to_string_lossy();
@@ -81,6 +82,18 @@ impl LoadError {
             message: message.to_string(),
         }
     }
+}
+
+/// Returns whether a value of `setup` is a path, as opposed to the SQL itself. A path is one word
+/// such as `migrations`, ends with `.sql`, or starts with `.` or `/`, as in `./old migrations`.
+///
+/// The answer does not depend on which files exist, so a mistyped path is reported as a missing file.
+/// The crate `rowlock` and the Python package, which cannot call this function, have the same rule.
+pub fn is_path(value: &str) -> bool {
+    let starts_as_path = value.starts_with(['.', '/']) && !value.starts_with("/*");
+    let is_name = !value.contains(char::is_whitespace) || value.ends_with(".sql");
+    let is_one_line = !value.is_empty() && !value.contains('\n');
+    is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }
 
 /// Reads an SQL file that the user has named, or the migrations in such a directory in the order in
@@ -136,24 +149,8 @@ impl Setup {
 
     /// Creates a setup that runs `files` in order. Returns `None` if there are none.
     pub fn from_files(files: &[Source], dialect: Dialect) -> Option<Setup> {
-        Setup::concatenate(files, Path::new(""), None, dialect)
-    }
-
-    /// Like [`from_files`](Self::from_files), followed by `inline`. The script names the files
-    /// relative to `base`, so that it does not depend on the working directory.
-    pub(crate) fn concatenate(
-        files: &[Source],
-        base: &Path,
-        inline: Option<Setup>,
-        dialect: Dialect,
-    ) -> Option<Setup> {
-        if files.is_empty() {
-            return inline;
-        }
-        let files = files.iter().map(|file| Piece::file(file, base));
-        let parts = inline.iter().flat_map(|setup| setup.parts.iter());
-        let inline = parts.map(|part| Piece::inline(&part.source, part.text.clone()));
-        Setup::join(files.chain(inline).collect(), dialect)
+        let pieces = files.iter().map(|file| Piece::file(file, Path::new("")));
+        Setup::join(pieces.collect(), dialect)
     }
 
     /// Creates a setup that runs `pieces` in order. Returns `None` if there are none.

@@ -32,8 +32,9 @@ pub(crate) struct Args {
     // A script may start with a comment.
     #[arg(value_name = "SQL", allow_hyphen_values = true)]
     sql: String,
-    /// SQL file or migrations directory that creates the tables and rows (repeatable)
-    #[arg(long, value_name = "PATH")]
+    /// SQL that creates the initial state, as text or as the path of a file or a migrations directory
+    /// (repeatable)
+    #[arg(long, value_name = "PATH|SQL")]
     setup: Vec<PathBuf>,
     /// Statement that inserts initial rows, after --setup (repeatable)
     #[arg(long, value_name = "SQL")]

@@ -59,7 +59,7 @@ class Explorer:
         self._title = title
         self._project = Path(project).absolute()
         self._html: Path | None = None
-        self._setup: list[str] = []
+        self._setup: list[str | Path] = []
         self._setup_command: Command | _child.Function | None = None
         self._processes: dict[str, tuple[Command | _child.Function, dict[str, object]]] = {}
         self._properties: list[tuple[str, dict[str, object]]] = []
@@ -76,8 +76,24 @@ class Explorer:
         self._announce_notice: Callable[[str], object] = lambda text: None
 
     def setup(self, sql: str | os.PathLike[str]) -> Explorer:
-        """Appends SQL, or the file at a `Path`, to the script that creates the initial state."""
-        self._setup.append(sql if isinstance(sql, str) else Path(sql).read_text(encoding="utf-8"))
+        """Appends SQL to the script that creates the initial state.
+
+        Give the SQL as text, or as the path of a file or a directory of migrations. A string is a
+        path if it is one word, ends with ``.sql``, or starts with ``.`` or ``/``.
+
+        Raises:
+            OSError: If the file cannot be read.
+        """
+        if not isinstance(sql, str) or _is_path(sql):
+            path = Path(sql)
+            if path.is_dir():
+                self._setup.append(path.absolute())
+                return self
+            # With a line break, the contents cannot be taken for a path in turn.
+            sql = path.read_text(encoding="utf-8").removesuffix("\n") + "\n"
+        if self._setup and isinstance(self._setup[-1], str):
+            sql = f"{self._setup.pop()}\n;\n{sql}"
+        self._setup.append(sql)
         return self
 
     def setup_command(self, program: Command | Callable[..., object]) -> Explorer:
@@ -539,7 +555,8 @@ class Explorer:
         elif self._setup_command is not None:
             keys["setup_command"] = _in_current_directory(self._setup_command)
         if self._setup:
-            keys["setup"] = "\n;\n".join(self._setup)
+            parts = [str(part) for part in self._setup]
+            keys["setup"] = parts if len(parts) > 1 else parts[0]
         tables = []
         for name, (program, process) in self._processes.items():
             if isinstance(program, _child.Function):
@@ -548,6 +565,11 @@ class Explorer:
                 process = {**process, "command": _in_current_directory(program)}
             tables.append(("process", process))
         return _toml.dumps(keys, tables + self._properties)
+
+
+def _is_path(value: str) -> bool:
+    """Returns whether a value of `setup` is a path, by the rule of ``rowlock run --setup``."""
+    return re.fullmatch(r"(\.|/(?!\*)).*|[^\s;]+|[^\n;]*\.sql", value) is not None
 
 
 def file_stem(title: str) -> str:

@@ -75,7 +75,14 @@ impl Traffic {
     /// Returns the same commands with their paths redirected to the copy of the project that has
     /// the base commit of a pull request.
     fn relocated(&self, base: &BaseCopy<'_>) -> Traffic {
-        let setup = self.setup.iter().map(|path| base.path(path));
+        let setup = self
+            .setup
+            .iter()
+            .filter_map(|value| match input::setup_sql(value) {
+                Some(_) => Some(value.clone()),
+                // The pull request may have added the file, which then does not exist on the base.
+                None => Some(base.path(value)).filter(|path| path.exists()),
+            });
         let exports = base.search_paths();
         let script = |text: &String| exports.clone() + &base.relocate(text);
         let mut command = shell(&format!("{exports}exec \"$0\" \"$@\""));
@@ -83,9 +90,7 @@ impl Traffic {
         Traffic {
             server: script(&self.server),
             command,
-            // The pull request may have added one of the setup files, which then does not exist on
-            // the base.
-            setup: setup.filter(|path| path.exists()).collect(),
+            setup: setup.collect(),
             setup_command: self.setup_command.as_ref().map(script),
             port: self.port,
         }
