@@ -306,8 +306,8 @@ pub(crate) struct Findings {
 /// Options that select the cases of a scenario.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CaseFilter {
-    /// Use only this isolation level, such as 'read committed'. For a scenario file, this only
-    /// selects among the file's levels; add others there with `isolation = [...]` (repeatable)
+    /// Isolation level to run at, such as 'repeatable read', in place of a scenario file's levels.
+    /// Schedules and variants that state another level are left out (repeatable)
     #[arg(long, value_name = "LEVEL", help_heading = "Selection")]
     pub(crate) isolation: Vec<String>,
     /// Use only this variant of the scenario. A variant is a modified copy that the file defines,

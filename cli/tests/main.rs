@@ -20,6 +20,7 @@ mod html_option;
 #[cfg(target_os = "linux")]
 mod idle;
 mod installation;
+mod isolation;
 mod locations;
 mod mistakes;
 #[cfg(target_os = "linux")]

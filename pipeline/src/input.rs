@@ -68,8 +68,8 @@ pub type LoadedScenario = Result<Scenario, BrokenFile>;
 
 /// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files, and
 /// `-` stands for standard input.
-/// Isolation specs do not state an isolation level, so they use the levels of `filter`, or the
-/// server's default if it has none. A case that names no version gets those that `filter` names.
+/// Each file gets cases at the isolation levels of `filter`. If that has none, an isolation spec uses
+/// the server's default. A case that names no version gets those that `filter` names.
 ///
 /// # Errors
 /// Fails if the environment names an unknown version. An invalid file is an element of the result.
@@ -84,7 +84,8 @@ pub fn load_each_scenario(
     let read = |file: &Path, source: Source| {
         on_versions(&filter.databases, defaults, |defaults| {
             if file.extension().is_none_or(|e| e != "spec") {
-                let scenario = Scenario::parse_with(source.clone(), defaults)?;
+                let scenario =
+                    Scenario::parse_at_levels(source.clone(), defaults, &filter.isolations)?;
                 // A setup can come from other files. Consecutive cases usually share it.
                 let setups = scenario.cases.iter().flat_map(Case::setup_scripts);
                 let mut texts: Vec<&str> = setups.map(|setup| &*setup.text).collect();
@@ -208,18 +209,20 @@ pub enum InputFile {
     Schedule(String, Box<ScheduleFile>, ServerVersion),
 }
 
-/// Reads the scenarios and schedule files in `paths`. Directories are searched for both.
+/// Reads the scenarios and schedule files in `paths`. Directories are searched for both. Each
+/// scenario also gets cases at the isolation `levels`.
 ///
 /// # Errors
 /// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
 pub fn load_schedules(
     paths: &[PathBuf],
     defaults: DefaultVersions,
+    levels: &[Isolation],
 ) -> Result<Vec<InputFile>, Failure> {
     let mut problems = Vec::new();
     let mut loaded = Vec::new();
     for file in expand_paths(paths, &["toml", "schedule"])? {
-        match read_input(&file).map(|source| load(source, defaults)) {
+        match read_input(&file).map(|source| load(source, defaults, levels)) {
             Ok(Ok(file)) => loaded.push(file),
             Ok(Err(error)) => problems.extend(diagnostics(&error)),
             Err(problem) => problems.push(*problem),
@@ -238,15 +241,19 @@ fn is_schedule(source: &Source) -> bool {
     source.text.starts_with("rowlock schedule") || source.path.ends_with(".schedule")
 }
 
-fn load(source: Source, defaults: DefaultVersions) -> Result<InputFile, FileError> {
+fn load(
+    source: Source,
+    defaults: DefaultVersions,
+    levels: &[Isolation],
+) -> Result<InputFile, FileError> {
     if is_schedule(&source) {
         let path = source.path.to_string();
         let file = ScheduleFile::parse(source)?;
         let version = defaults.resolve(file.database_name());
         return Ok(InputFile::Schedule(path, Box::new(file), version));
     }
-    Ok(InputFile::Scenario(Box::new(Scenario::parse_with(
-        source, defaults,
+    Ok(InputFile::Scenario(Box::new(Scenario::parse_at_levels(
+        source, defaults, levels,
     )?)))
 }
 

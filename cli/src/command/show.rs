@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     let filter = args.filter.parse()?;
     let options = &output.render_options;
-    for file in input::load_schedules(&args.paths, default_versions()?)? {
+    for file in input::load_schedules(&args.paths, default_versions()?, &filter.isolations)? {
         match file {
             InputFile::Scenario(scenario) => {
                 output.write(&show::header(&scenario, options))?;

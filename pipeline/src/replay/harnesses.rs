@@ -61,7 +61,7 @@ impl<'a> HarnessCache<'a> {
         config: &ReplayOptions,
     ) -> Result<Vec<InputFile>, Failure> {
         let defaults = self.target.default_versions()?;
-        let loaded = input::load_schedules(&config.paths, defaults)?;
+        let loaded = input::load_schedules(&config.paths, defaults, &[])?;
         let items = select_items(&loaded, &config.filter, &config.pinned);
         let unnamed = items.iter().find(|item| !item.names_version());
         let (Some(item), Target::Live(_)) = (unnamed, self.target) else {
@@ -71,7 +71,7 @@ impl<'a> HarnessCache<'a> {
         let key = self.key(item);
         let open = self.open(key)?;
         match open.version.filter(|found| *found != wanted) {
-            Some(found) => input::load_schedules(&config.paths, defaults.with(found)),
+            Some(found) => input::load_schedules(&config.paths, defaults.with(found), &[]),
             None => Ok(loaded),
         }
     }

@@ -57,7 +57,9 @@ fn original_case(item: &ReplayItem<'_>) -> Option<Case> {
     let path = Path::new(&*file.scenario);
     let project = Project::of(Path::new(&item.case.file)).including(Path::new("."));
     project.resolve(path).ok().filter(|real| real.is_file())?;
-    let scenario = Scenario::parse(input::read_source(path).ok()?).ok()?;
+    let source = input::read_source(path).ok()?;
+    let defaults = input::default_versions().ok()?;
+    let scenario = Scenario::parse_at_levels(source, defaults, &[file.isolation]).ok()?;
     let wanted = (&file.variant, file.database, file.isolation);
     let mut cases = scenario.cases.into_iter();
     cases.find(|case| (&case.variant, case.database, case.isolation) == wanted)

@@ -178,9 +178,8 @@ pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) 
 pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
     let advice = match origin {
         Origin::Files if !filter.isolations.is_empty() => {
-            "run `rowlock list` to see the available cases. `--isolation` only selects among the \
-             levels of a file; to check another level, add it to the file, as in \
-             `isolation = [\"read committed\", \"repeatable read\"]`"
+            "run `rowlock list` to see the available cases. `--isolation` leaves out a database \
+             that lacks the level, and a variant whose own `isolation = [...]` does not list it"
         }
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine | Origin::NodeTest => "a program has no variants",

@@ -77,7 +77,7 @@ impl Scenario {
     /// variables names an unknown version.
     pub fn parse(source: Source) -> Result<Scenario, FileError> {
         let defaults = defaults_for(&source)?;
-        parse::scenario(source, defaults)
+        parse::scenario(source, defaults, &[])
     }
 
     /// Like [`parse`](Self::parse), with the versions of the databases that name none.
@@ -85,7 +85,22 @@ impl Scenario {
     /// # Errors
     /// Returns every problem in the file, each with its location.
     pub fn parse_with(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
-        parse::scenario(source, defaults)
+        parse::scenario(source, defaults, &[])
+    }
+
+    /// Like [`parse_with`](Self::parse_with), and adds cases for those of `levels` that the file does not
+    /// list. The file's expectations and pinned schedules describe only its own levels, so an added case
+    /// must hold. A variant that sets `isolation` itself gets no further cases, because that level may be
+    /// its fix. Neither does a database that lacks the level.
+    ///
+    /// # Errors
+    /// Returns every problem in the file, each with its location.
+    pub fn parse_at_levels(
+        source: Source,
+        defaults: DefaultVersions,
+        levels: &[Isolation],
+    ) -> Result<Scenario, FileError> {
+        parse::scenario(source, defaults, levels)
     }
 
     /// Converts a PostgreSQL isolation spec ([`crate::spec`]) into a scenario with one case per

@@ -14,7 +14,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::coordination;
 use super::levels::{databases, overlap};
-use super::process::{Context, check_results, processes};
+use super::process::{Context, check_results, has_isolation, processes};
 use super::property::{Groups, add_contract, add_property, allow_all_faults, property};
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Live, Process, Program, Property, Scenario, When, pinned};
@@ -55,10 +55,18 @@ const VARIANT_KEYS: [&str; 30] = [
     "unconfirmable",
 ];
 
+/// The keys that state results. They apply neither to another variant nor to an isolation level that the
+/// file does not list.
+const RESULT_KEYS: [&str; 3] = ["pinned", "expect", "unconfirmable"];
+
 /// The maximum [`size`] of the copies of the top level that the variants inherit.
 const INHERITED_MAX: usize = 200_000;
 
-pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
+pub(super) fn scenario(
+    source: Source,
+    defaults: DefaultVersions,
+    requested: &[Isolation],
+) -> Result<Scenario, FileError> {
     let text = source.text.clone();
     let (mut document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
@@ -74,7 +82,7 @@ pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scen
     let mut reader = Reader::new(source);
     super::step_override::expand(document.get_mut(), &mut reader);
     let top = Table::new("a scenario", document.get_ref(), 0..0);
-    let scenario = parse_file(top, defaults, &mut reader);
+    let scenario = parse_file(top, defaults, requested, &mut reader);
     match scenario {
         Some(scenario) if reader.problems.is_empty() => Ok(scenario),
         _ => Err(FileError::new(reader.source, reader.problems)),
@@ -113,6 +121,7 @@ fn size(value: &DeValue<'_>) -> usize {
 fn parse_file(
     mut top: Table<'_>,
     defaults: DefaultVersions,
+    requested: &[Isolation],
     reader: &mut Reader,
 ) -> Option<Scenario> {
     let title = top.required_text(reader, "title");
@@ -124,11 +133,7 @@ fn parse_file(
     for mut variant in variants {
         let name = variant.required_text(reader, "name");
         let description = variant.text(reader, "description");
-        let merged = top.overridden(
-            &variant,
-            &VARIANT_KEYS,
-            &["pinned", "expect", "unconfirmable"],
-        );
+        let merged = top.overridden(&variant, &VARIANT_KEYS, &RESULT_KEYS);
         // Only check for unknown keys here. The values are read from the merged table.
         let mut table_copy = variant.clone();
         table_copy.ignore(&VARIANT_KEYS);
@@ -141,6 +146,7 @@ fn parse_file(
     let mut names = BTreeSet::new();
     let mut cases = Vec::new();
     for (variant, table, has_own_levels) in all {
+        let keeps_levels = variant.is_some() && has_own_levels;
         let mut header = (Arc::from(""), Arc::from(""));
         if let Some((name, description)) = variant {
             if !names.insert(name.text.clone()) || name.text.is_empty() {
@@ -154,6 +160,7 @@ fn parse_file(
             table,
             has_own_levels,
             defaults,
+            if keeps_levels { &[] } else { requested },
             reader,
         ));
     }
@@ -172,23 +179,37 @@ fn parse_file(
     })
 }
 
-/// Builds the cases of one variant.
+/// Builds the cases of one variant, at its own isolation levels and at the `requested` ones.
 fn variant_cases(
     header: (Arc<str>, Arc<str>),
     mut table: Table<'_>,
     has_own_levels: bool,
     defaults: DefaultVersions,
+    requested: &[Isolation],
     reader: &mut Reader,
 ) -> Vec<Case> {
     let whole = table.clone();
     let databases = databases(&mut table, has_own_levels, reader);
     let empty = !whole.has("process") && !whole.has("pinned");
     let mut cases = Vec::new();
-    for (database, levels) in &databases {
-        for isolation in levels {
+    for (database, listed) in &databases {
+        let mut levels = listed.clone();
+        for level in requested {
+            if whole.has("process")
+                && has_isolation(database.dialect(), *level)
+                && !levels.contains(level)
+            {
+                levels.push(*level);
+            }
+        }
+        for isolation in &levels {
+            let mut table = whole.clone();
+            if !listed.contains(isolation) {
+                table.remove(&RESULT_KEYS);
+            }
             let case = case(
                 header.clone(),
-                whole.clone(),
+                table,
                 *database,
                 defaults.resolve(*database),
                 *isolation,

@@ -120,12 +120,16 @@ pub(super) fn check_isolation(
     span: Range<usize>,
     reader: &mut Reader,
 ) {
-    if database == Dialect::Sqlite && level != Isolation::Serializable {
+    if !has_isolation(database, level) {
         reader.problem(
             span,
             format!("sqlite does not support isolation level `{level}`"),
         );
     }
+}
+
+pub(super) fn has_isolation(database: Dialect, level: Isolation) -> bool {
+    database != Dialect::Sqlite || level == Isolation::Serializable
 }
 
 fn skew(text: &Text, reader: &mut Reader) -> Option<i64> {

@@ -127,6 +127,11 @@ impl<'a> Table<'a> {
         merged
     }
 
+    /// Removes `keys`, as if the file did not have them.
+    pub(super) fn remove(&mut self, keys: &[&str]) {
+        self.entries.retain(|entry| !keys.contains(&entry.key));
+    }
+
     fn take(&mut self, key: &'static str) -> Option<Item<'a>> {
         self.taken.push(key);
         let index = self.entries.iter().position(|entry| entry.key == key)?;
