@@ -316,10 +316,10 @@ pub(crate) struct CaseFilter {
     pub(crate) variant: Vec<String>,
 }
 
-/// Resource limits for each exploration. Reaching one results in the verdict `incomplete`.
+/// The resource limits of a check. Reaching one results in the verdict `incomplete`.
 #[derive(Clone, Debug, clap::Args, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[command(next_help_heading = "Limits per search")]
+#[command(next_help_heading = "Limits")]
 pub(crate) struct Limits {
     /// Maximum number of distinct states of the database and its clients that a search visits. A
     /// search that reaches this or another limit has the verdict `incomplete`
@@ -345,10 +345,10 @@ pub(crate) struct Limits {
 #[derive(Clone, Debug, clap::Args, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Resources {
-    /// Maximum memory use, such as 512M or 8G
+    /// Maximum memory use of one search or replay, such as 512M or 8G
     #[arg(long, value_name = "BYTES", env = "ROWLOCK_MAX_MEMORY")]
     pub(crate) max_memory: Option<String>,
-    /// Maximum wall-clock time, such as 500ms, 30s or 5min
+    /// Time limit for all of the command's searches or replays together, such as 500ms, 30s or 5min
     #[arg(long, value_name = "DURATION", env = "ROWLOCK_MAX_TIME")]
     pub(crate) max_time: Option<String>,
 }

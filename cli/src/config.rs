@@ -65,12 +65,7 @@ impl args::Findings {
 }
 
 fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
-    let timeout = &args.program_timeout;
-    let Some(timeout_ms) = parse_milliseconds(timeout) else {
-        return Err(Failure::Usage(format!(
-            "--program-timeout {timeout}: expected a duration such as 500ms, 30s or 5min"
-        )));
-    };
+    let timeout_ms = parse_time_ms("--program-timeout", &args.program_timeout)?;
     Ok(ProgramLimits {
         timeout: Duration::from_millis(timeout_ms),
         repeats: args.program_repeats,
@@ -338,25 +333,31 @@ fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
 
 /// Parses `--max-memory` and `--max-time`.
 pub(crate) fn parse_resources(args: &args::Resources) -> Result<Limits, Failure> {
+    let mut limits = parse_max_memory(args.max_memory.as_deref())?;
+    if let Some(time) = &args.max_time {
+        limits.time_ms = parse_time_ms("--max-time", time)?;
+    }
+    Ok(limits)
+}
+
+/// Returns the default limits with the value of `--max-memory`, if that is given.
+pub(crate) fn parse_max_memory(memory: Option<&str>) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
-    if let Some(memory) = &args.max_memory {
+    if let Some(memory) = memory {
         limits.memory_bytes = parse_bytes(memory).ok_or_else(|| {
             Failure::Usage(format!(
                 "--max-memory {memory}: expected a size such as 512M or 8G"
             ))
         })?;
     }
-    if let Some(time) = &args.max_time {
-        limits.time_ms = parse_max_time(time)?;
-    }
     Ok(limits)
 }
 
-/// Parses `--max-time` into milliseconds.
-pub(crate) fn parse_max_time(time: &str) -> Result<u64, Failure> {
+/// Parses the value of an `option` such as `--max-time` into milliseconds.
+pub(crate) fn parse_time_ms(option: &str, time: &str) -> Result<u64, Failure> {
     parse_milliseconds(time).ok_or_else(|| {
         Failure::Usage(format!(
-            "--max-time {time}: expected a duration such as 500ms, 30s or 5min"
+            "{option} {time}: expected a duration such as 500ms, 30s or 5min"
         ))
     })
 }

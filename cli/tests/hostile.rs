@@ -245,10 +245,43 @@ fn every_command_stops_an_endless_statement() {
         ("replay a.schedule --on sim", ", in session `p`: DO"),
         ("spec a.spec --on sim", ", in session `isolation/a/a`: DO"),
         ("locks --setup a.sql VALUES(1)", &setup),
-        ("serve --setup a.sql", &setup),
     ] {
         let run = inputs.run(&format!("{arguments} {TIME}"));
         run.expect(3, &[&format!("{OUT_OF_TIME}{activity}")]);
+    }
+    let served = inputs.run("serve --setup a.sql --statement-timeout 300ms");
+    served.expect(3, &[&format!("{OUT_OF_TIME}{setup}")]);
+}
+
+#[test]
+fn the_time_limit_covers_all_files_together() {
+    let inputs = Inputs::new();
+    for (name, sql) in [("a", LOOP), ("b", LOOP), ("c", "SELECT 1")] {
+        inputs.add(&format!("{name}.toml"), &scenario(sql));
+        inputs.add(&format!("{name}.schedule"), &schedule("", sql));
+        inputs.add(
+            &format!("{name}.spec"),
+            &format!("session a\nstep s {{ {sql} }}\n"),
+        );
+    }
+    for (arguments, rest) in [
+        (
+            "check a.toml c.toml",
+            "--max-time was reached: 1 of 2 cases",
+        ),
+        (
+            "check a.toml b.toml c.toml --jobs 2",
+            "of 3 cases were not checked",
+        ),
+        ("replay a.schedule c.schedule --on sim", "0 confirmed"),
+        (
+            "spec a.spec c.spec --on sim",
+            "c.spec, after 0 permutations",
+        ),
+    ] {
+        inputs
+            .run(&format!("{arguments} {TIME}"))
+            .expect(3, &[OUT_OF_TIME, rest]);
     }
 }
 
@@ -564,7 +597,7 @@ mod panics {
     #[tokio::test]
     async fn a_server_survives_an_endless_statement_and_a_panic() {
         let inputs = Inputs::with("a.sql", TABLE);
-        let mut command = inputs.command("serve --setup a.sql --max-time 1s");
+        let mut command = inputs.command("serve --setup a.sql --statement-timeout 1s");
         command
             .env("ROWLOCK_TEST_PANIC", "1")
             .stdout(Stdio::piped());

@@ -6,8 +6,9 @@
 
 use std::fmt::Display;
 use std::rc::Rc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use rowlock_engine::interrupt::{self, WatchGuard, Watcher};
 use rowlock_engine::{limits, panics};
@@ -72,6 +73,48 @@ pub fn run<T>(limits: &Limits, body: impl FnOnce() -> T) -> Result<T, Failure> {
     check().map(|()| result)
 }
 
+/// Measures the time that all the searches or replays of a command have used of their common time limit.
+/// It starts when the first of them asks for its time, and its clones share that start.
+#[derive(Clone, Debug, Default)]
+pub struct Stopwatch(Arc<OnceLock<Instant>>);
+
+impl Stopwatch {
+    /// Returns the time since the start. The first call starts the stopwatch.
+    pub(crate) fn elapsed(&self) -> Duration {
+        let now = limits::now();
+        now.saturating_duration_since(*self.0.get_or_init(|| now))
+    }
+
+    /// Returns `total` with only the time that remains. That is at least 1 ms, since 0 means no limit.
+    pub(crate) fn remaining(&self, total: &Limits) -> Limits {
+        let time_ms = match total.time_ms {
+            0 => 0,
+            all_ms => all_ms
+                .saturating_sub(self.elapsed().as_millis() as u64)
+                .max(1),
+        };
+        Limits { time_ms, ..*total }
+    }
+
+    /// Returns whether the time limit of `total` has been reached. This does not start the stopwatch.
+    pub(crate) fn has_reached(&self, total: &Limits) -> bool {
+        let limit = Duration::from_millis(total.time_ms);
+        !limit.is_zero() && self.0.get().is_some() && self.elapsed() >= limit
+    }
+
+    /// Like [`run`], within the time that remains of `total`.
+    ///
+    /// # Errors
+    /// Also fails with [`Failure::Incomplete`], without calling `body`, if no time remains.
+    pub fn run<T>(&self, total: &Limits, body: impl FnOnce() -> T) -> Result<T, Failure> {
+        if self.has_reached(total) {
+            let limit = Duration::from_millis(total.time_ms);
+            return Err(Failure::Incomplete(format!("time limit of {limit:?}")));
+        }
+        run(&self.remaining(total), body)
+    }
+}
+
 /// Checks for an interrupt. The body of [`run`] calls this before it prints or saves a result.
 ///
 /// # Errors
@@ -103,4 +146,27 @@ pub fn reproducer() -> String {
         env!("CARGO_PKG_VERSION"),
         command.unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_work_gets_only_the_remaining_time() {
+        let left_ms = |stopwatch: &Stopwatch, time_ms| {
+            stopwatch
+                .remaining(&Limits {
+                    time_ms,
+                    ..Limits::default()
+                })
+                .time_ms
+        };
+        assert_eq!(left_ms(&Stopwatch::default(), 5_000), 5_000);
+        let start = limits::now().checked_sub(Duration::from_secs(2)).unwrap();
+        let used = Stopwatch(Arc::new(start.into()));
+        assert!(left_ms(&used, 5_000) <= 3_000);
+        assert_eq!(left_ms(&used, 1_000), 1);
+        assert_eq!(left_ms(&used, 0), 0);
+    }
 }

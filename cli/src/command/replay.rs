@@ -52,7 +52,7 @@ pub(crate) struct Args {
     tries: u32,
     #[command(flatten)]
     report: args::Report,
-    #[command(flatten, next_help_heading = "Limits per schedule on the simulator")]
+    #[command(flatten, next_help_heading = "Limits")]
     resources: args::Resources,
 }
 

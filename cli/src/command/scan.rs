@@ -243,7 +243,7 @@ fn options(args: &Args, settings: Settings, policy: Policy) -> Result<ScanOption
     check.explore.allow_programs = true;
     check.explore.programs.is_interrupted = supervise::is_interrupted;
     check.explore.limits.time_ms = match &search.max_time {
-        Some(time) => config::parse_max_time(time)?,
+        Some(time) => config::parse_time_ms("--max-time", time)?,
         None => settings.max_time.map_or(0, |time| time.as_millis() as u64),
     };
     let mut database = None;

@@ -9,10 +9,10 @@ use rowlock_pipeline::run::Failure;
 use rowlock_pipeline::serve::{self, ServeOptions};
 use rowlock_pipeline::{DatabaseName, ServerVersion};
 
-use crate::config::parse_resources;
+use crate::config::{parse_max_memory, parse_time_ms};
 use crate::exit::Exit;
+use crate::interrupt;
 use crate::output::Output;
-use crate::{args, interrupt};
 
 /// Run a simulated PostgreSQL, MySQL or MariaDB that any client can connect to
 ///
@@ -45,14 +45,27 @@ pub(crate) struct Args {
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<std::ffi::OsString>,
-    #[command(flatten, next_help_heading = "Limits per statement")]
-    resources: args::Resources,
+    /// Maximum memory use of one statement, such as 512M or 8G
+    #[arg(
+        long,
+        value_name = "BYTES",
+        env = "ROWLOCK_MAX_MEMORY",
+        help_heading = "Limits"
+    )]
+    max_memory: Option<String>,
+    /// Cancel a statement that computes for longer than this, such as 500ms, 30s or 5min
+    #[arg(long, value_name = "DURATION", help_heading = "Limits")]
+    statement_timeout: Option<String>,
 }
 
 /// Serves until Ctrl-C. With a command, serves until it ends and exits with its status.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    let mut limits = parse_max_memory(args.max_memory.as_deref())?;
+    if let Some(time) = &args.statement_timeout {
+        limits.time_ms = parse_time_ms("--statement-timeout", time)?;
+    }
     let options = ServeOptions {
-        limits: parse_resources(&args.resources)?,
+        limits,
         version: parse_version(&args.on)?,
         port: args.port,
         socket: args.socket,

@@ -63,7 +63,7 @@ pub(crate) struct Args {
     /// Output format; JSON has one object per permutation
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     format: Format,
-    #[command(flatten, next_help_heading = "Limits per spec file")]
+    #[command(flatten, next_help_heading = "Limits")]
     resources: args::Resources,
 }
 
@@ -83,6 +83,7 @@ struct Config {
     permutations: Vec<std::ops::RangeInclusive<usize>>,
     format: Format,
     limits: Limits,
+    stopwatch: supervise::Stopwatch,
 }
 
 impl Config {
@@ -109,6 +110,7 @@ impl Config {
                 .collect::<Result<_, _>>()?,
             format: args.format,
             limits: parse_resources(&args.resources)?,
+            stopwatch: supervise::Stopwatch::default(),
         })
     }
 }
@@ -228,7 +230,7 @@ fn run_file(
     };
     let mut runs: Vec<PermutationResult> = Vec::new();
     let mut written = Ok(());
-    let ended = supervise::run(&config.limits, || {
+    let ended = config.stopwatch.run(&config.limits, || {
         // A real server cannot be interrupted, but it need not start another permutation.
         let is_due = |number| is_selected(number) && limits::poll_now().is_ok();
         run_spec(spec, &name, &mut *harnesses.primary, is_due, |run| {
@@ -269,7 +271,7 @@ fn run_file(
         }
         (None, Some(other)) => {
             let compare = || compare_with_server(config.tries, spec, &name, &mut **other, &runs);
-            match supervise::run(&config.limits, compare) {
+            match config.stopwatch.run(&config.limits, compare) {
                 Ok(differences) => differences?,
                 Err(failure) => {
                     exit = exit.combine(report_stopped(failure, 0)?);

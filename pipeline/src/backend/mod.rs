@@ -163,12 +163,12 @@ pub(crate) struct SearchOptions {
 }
 
 impl SearchOptions {
-    /// Returns the options of `check` and `run` for a case.
+    /// Returns the options of `check` and `run` for a search of `case` that starts now.
     pub(crate) fn of_check(config: &CheckOptions, case: &Case) -> SearchOptions {
         SearchOptions {
             orders: Orders::All,
             keeps_going: config.keeps_going(case),
-            time_limit: Duration::from_millis(config.explore.limits.time_ms),
+            time_limit: Duration::from_millis(config.remaining_limits().time_ms),
             deadline: None,
         }
     }

@@ -25,6 +25,7 @@ pub fn mirror(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), 
     }
     let mut live = HarnessCache::new(config);
     let loaded = live.load_schedules(config)?;
+    let stopwatch = supervise::Stopwatch::default();
     for item in &select(&loaded, config, on_event)? {
         let Some((live, version)) = live.get_or_open(item, on_event)? else {
             on_event(ReplayEvent::Skipped)?;
@@ -32,7 +33,7 @@ pub fn mirror(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), 
         };
         let mut simulated = database::harness(version);
         let mirror = || mirror_forced(&mut *simulated, live, item.script);
-        match supervise::run(&config.limits, mirror) {
+        match stopwatch.run(&config.limits, mirror) {
             Ok(Ok(mirror)) => on_event(ReplayEvent::Mirrored(&MirrorReport {
                 case: item.case.clone(),
                 schedule: item.name.clone(),

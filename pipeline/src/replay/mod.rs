@@ -45,7 +45,7 @@ pub struct ReplayOptions {
     /// The maximum number of tries for each schedule. A schedule is tried again if the server has
     /// produced another permitted outcome, or if its order cannot be forced and the processes run freely.
     pub tries: u32,
-    /// The limits for each schedule on the simulator.
+    /// The limit on the time of all schedules together, and on the memory of each.
     pub limits: Limits,
     /// The report that [`run`] adds its results to.
     pub html: HtmlReport,
@@ -92,6 +92,7 @@ pub type OnEvent<'a> = dyn FnMut(ReplayEvent<'_>) -> Result<(), Failure> + 'a;
 pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Failure> {
     let mut harnesses = HarnessCache::new(config);
     let loaded = harnesses.load_schedules(config)?;
+    let stopwatch = supervise::Stopwatch::default();
     for item in &select(&loaded, config, on_event)? {
         if supervise::is_interrupted() {
             let message = "interrupted: the remaining schedules were not replayed";
@@ -100,7 +101,9 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
                 .add_failure(&Failure::Environment(message.to_owned()));
             return on_event(ReplayEvent::Interrupted(message));
         }
-        if let Some(diagnostic) = programs::obstacle(item, config) {
+        if !stopwatch.has_reached(&config.limits)
+            && let Some(diagnostic) = programs::obstacle(item, config)
+        {
             config.html.add_error(&item.case, &diagnostic);
             let kind = ProblemKind::Unsupported;
             on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))?;
@@ -118,7 +121,7 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
             _ => Some(database::harness(item.version)),
         };
         let replay = || replay_with_retries(harness, simulated, item.script, config.tries);
-        let (run, tries) = match supervise::run(&config.limits, replay) {
+        let (run, tries) = match stopwatch.run(&config.limits, replay) {
             Ok(Ok(run)) => run,
             Ok(Err(error)) => {
                 unforced::handle(harness, item, error, config, on_event)?;

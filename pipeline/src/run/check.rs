@@ -99,7 +99,9 @@ impl<'a> Checker<'a> {
         report.is_explored = !selected.case.processes.is_empty();
         let completed =
             supervise::catch(|| match (self.config.needs_real(selected.case), search) {
-                (false, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
+                (false, None) => {
+                    self.add_all_pinned(selected, self.config.stopwatch.elapsed(), &mut report)
+                }
                 (false, Some(search)) => self.add_search(selected, search, &mut report),
                 (true, _) => self.explore_on_server(selected, &mut report),
             });
@@ -120,6 +122,18 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) {
+        // The user's time limit is shared with the other cases, unlike the default limit of a search.
+        let (time_limit, elapsed) = match self.config.explore.limits.time_ms {
+            0 => (options.time_limit, elapsed),
+            total_ms => (
+                Duration::from_millis(total_ms),
+                self.config.stopwatch.elapsed(),
+            ),
+        };
+        let options = &SearchOptions {
+            time_limit,
+            ..*options
+        };
         // Programs sleep in real time on a server, so their confirmation can take minutes.
         let is_slow = self.config.confirm && selected.case.has_programs();
         if is_slow && report.violation().is_some() && !report.status().is_success() {
@@ -176,7 +190,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Runs the pinned schedules of a case whose search took `elapsed`.
+    /// Runs the pinned schedules of a case. `elapsed` is how much of the time limit has been used.
     fn add_all_pinned(
         &self,
         selected: &SelectedCase<'_>,

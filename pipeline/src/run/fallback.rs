@@ -46,7 +46,7 @@ impl Checker<'_> {
     /// simulator from a dump of the result. Adopts that search unless the dump is rejected too.
     pub(super) fn try_imported_setup(&mut self, state: &mut CaseState<'_>) {
         let progress = self.progress;
-        let time_limit = Duration::from_millis(self.config.explore.limits.time_ms);
+        let time_limit = Duration::from_millis(self.config.remaining_limits().time_ms);
         let Some(proxy) = self.proxy_for(state) else {
             return;
         };

@@ -11,13 +11,16 @@ use crate::html::HtmlReport;
 use crate::input::CaseFilter;
 use crate::live::{Sandbox, Target};
 use crate::report::Case;
-use crate::{Exploration, Progress, Random, Violation, route};
+use crate::supervise::{self, Stopwatch};
+use crate::{Exploration, Limits, Progress, Random, Violation, route};
 
 /// Options for [`check`](super::check()) and for a [`Suite`](super::Suite).
 #[derive(Clone, Debug, Default)]
 pub struct CheckOptions {
     /// The options of each search.
     pub explore: ExploreOptions,
+    /// The time used so far. The time limit in `explore` applies to all cases together.
+    pub stopwatch: Stopwatch,
     /// The real server to explore on, in place of the simulator.
     pub real: Option<Target>,
     /// Whether a temporary server may assist the simulator.
@@ -60,6 +63,16 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
+    /// Returns the limits of a search that starts now.
+    pub(crate) fn remaining_limits(&self) -> Limits {
+        self.stopwatch.remaining(&self.explore.limits)
+    }
+
+    /// Returns whether another case may start, which it may not after an interrupt or the time limit.
+    pub(crate) fn may_start_case(&self) -> bool {
+        !supervise::is_interrupted() && !self.stopwatch.has_reached(&self.explore.limits)
+    }
+
     /// Returns whether a case is searched on a real database from the start.
     pub(crate) fn needs_real(&self, case: &super::Case) -> bool {
         self.real.is_some() || case.has_programs_on_sqlite()

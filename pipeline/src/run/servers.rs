@@ -45,7 +45,7 @@ pub(crate) fn target_for(
     confirm::target_for(case, requested).map_err(Failure::Usage)
 }
 
-/// The time limit of a case, and how much of it has been used.
+/// The time limit of a check, and how much of it has been used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimeLimit {
     /// The time limit. Zero means no limit.

@@ -174,7 +174,8 @@ impl<'a> Suite<'a> {
             run.check_in_parallel(files, &cases, config)?;
         } else {
             run.check_files(files, |selected| {
-                (!supervise::is_interrupted())
+                config
+                    .may_start_case()
                     .then(|| search_alone(config, selected, progress, &on_violation))
             })?;
         }
@@ -382,7 +383,7 @@ struct Run<'a, 'e> {
 
 impl<'e> Run<'_, 'e> {
     /// Checks and reports the files in order. `next_search` is called once per case, and returns
-    /// `None` for every case after an interrupt.
+    /// `None` for every case after an interrupt or the time limit.
     fn check_files(
         &mut self,
         files: &'e [SelectedFile<'e>],
@@ -444,7 +445,7 @@ impl<'e> Run<'_, 'e> {
                 let core = config.explore.threads.occupy();
                 scope.spawn(move || {
                     let _core = core;
-                    while !supervise::is_interrupted() {
+                    while config.may_start_case() {
                         let at = next.fetch_add(1, Ordering::Relaxed);
                         let Some(selected) = cases.get(at) else { break };
                         if sender

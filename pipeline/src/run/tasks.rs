@@ -113,6 +113,7 @@ fn run_one(
         // Whether a cross-check follows depends on the options of `rowlock merge`, which are not
         // known here. So always collect the data that it would need.
         may_cross_check: true,
+        limits: config.remaining_limits(),
         ..mode(config, selected)
     };
     let start = Instant::now();

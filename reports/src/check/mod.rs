@@ -30,7 +30,7 @@ use crate::terminal::{Case, CaseResult};
 pub struct RunReport {
     /// The files, in the order in which they were checked.
     pub files: Vec<FileReport>,
-    /// The number of cases that were not checked because of an interrupt.
+    /// The number of cases that were not checked because of an interrupt or the time limit.
     pub unchecked: usize,
     /// The wall-clock time, if it is to be reported.
     pub elapsed: Option<Duration>,
@@ -45,7 +45,7 @@ pub struct FileReport {
     pub errors: Vec<Diagnostic>,
     /// The cases that were checked.
     pub cases: Vec<CaseReport>,
-    /// The number of cases that were not checked because of an interrupt.
+    /// The number of cases that were not checked because of an interrupt or the time limit.
     pub unchecked: usize,
 }
 

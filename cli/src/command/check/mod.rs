@@ -144,7 +144,12 @@ pub(super) fn report(
     }
     if report.unchecked > 0 {
         let left = report.unchecked;
-        let message = format!("interrupted: {left} of {all} cases were not checked");
+        let cause = if rowlock_pipeline::supervise::is_interrupted() {
+            "interrupted"
+        } else {
+            "--max-time was reached"
+        };
+        let message = format!("{cause}: {left} of {all} cases were not checked");
         output.error_line(&message);
         config
             .options

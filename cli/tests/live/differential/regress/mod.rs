@@ -37,7 +37,7 @@ const FILES: &str = "select join insert_conflict update with jsonb arrays window
 const MAX_WRONG_ERRORS: usize = 1;
 
 /// The limits of one statement on the simulator, which has only nested loop joins.
-const LIMITS: [&str; 4] = ["--max-time", "2s", "--max-memory", "1G"];
+const LIMITS: [&str; 4] = ["--statement-timeout", "2s", "--max-memory", "1G"];
 
 /// The number of characters of a result that are shown.
 const MAX_SHOWN: usize = 600;
