@@ -254,11 +254,8 @@ pub(crate) struct CheckOptions {
     #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
     #[serde(skip)]
     pub(crate) write_schedules: Option<PathBuf>,
-    /// With --format json, also print the text of each counterexample, for the pytest fixture
-    #[arg(long, hide = true)]
-    #[serde(skip)]
-    pub(crate) draw: bool,
-    /// Name that distinguishes this check among those of a project's tests, for its saved orders
+    /// Name that distinguishes this check among those of a project's tests, for its saved orders.
+    /// With it, --format json also prints the text of each counterexample
     #[arg(long, hide = true, value_name = "NAME")]
     #[serde(skip)]
     pub(crate) test_name: Option<String>,

@@ -168,7 +168,7 @@ impl Check {
         Ok(Check {
             options,
             seed,
-            draw: args.draw,
+            draw: args.test_name.is_some(),
             report: args.report,
             baseline,
         })

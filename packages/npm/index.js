@@ -216,7 +216,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
   let htmlReport;
   try {
-    const run = ["run", "--node-test", "--format=json", "--draw", "--color=never", `--html=${report}`, ...words];
+    const run = ["run", "--node-test", "--format=json", "--color=never", `--html=${report}`, ...words];
     const { status, stdout, stderr } = await execute([...run, "--", ...program], { cwd, env, signal });
     const diagnostics = stderr.replace(`HTML report: ${report}\n`, "");
     const objects = VERDICT_EXIT_CODES.includes(status) ? parseObjects(stdout) : {};

@@ -13,13 +13,12 @@ use crate::outcome::{Error, Outcome};
 /// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
 const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/3");
 
-const OPTIONS: [&str; 5] = [
+const OPTIONS: [&str; 4] = [
     "--allow-programs",
     // A test is code, which could read any file by itself.
     "--allow-outside-files",
     "--require-supervisor",
     "--format=json",
-    "--draw",
 ];
 
 /// The command's exit codes for passed, failed, inconclusive, and for review. After any other exit
