@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from rowlock import RowlockError, find_binary
-from rowlock.dask import _connect, check
+from rowlock.dask import _connect, check, main
 
 # The group keeps the tests in one process, so that only one cluster starts.
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("dask")]
@@ -92,3 +92,13 @@ def test_the_command_names_the_missing_extra():
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 4
     assert result.stderr == "error: Dask is not installed; run `pip install 'rowlock[dask]'`\n"
+
+
+def test_the_option_jobs_sets_the_size_of_the_local_cluster(monkeypatch, capsys):
+    def refuse(n_workers, **_):
+        raise OSError(f"no room for {n_workers} processes")
+
+    monkeypatch.setattr("distributed.LocalCluster", refuse)
+    monkeypatch.setattr(sys, "argv", ["dask", "races", "--jobs=37"])
+    assert main() == 4
+    assert "no room for 37 processes" in capsys.readouterr().err

@@ -54,7 +54,7 @@ def check(
     arguments: Sequence[str | os.PathLike[str]],
     *,
     scheduler: str | Client | None = None,
-    workers: int | None = None,
+    jobs: int | None = None,
     shards: int | None = None,
     progress: bool | None = None,
     capture_output: bool = False,
@@ -65,7 +65,7 @@ def check(
         arguments: The paths and options of ``rowlock check``.
         scheduler: The address of a scheduler, or a client. By default, a cluster is started on this
             machine's loopback interface for the duration of the call.
-        workers: The number of processes of that local cluster. The default is one per core.
+        jobs: The number of parallel searches on that local cluster. The default is one per core.
         shards: The number of Dask tasks. The default depends on the size of the cluster.
         progress: Whether to draw a progress bar on standard error. The default is to draw one if
             that is a terminal.
@@ -79,10 +79,10 @@ def check(
         import distributed
     except ImportError as error:
         raise RowlockError("Dask is not installed; run `pip install 'rowlock[dask]'`") from error
-    if scheduler is not None and workers is not None:
-        raise RowlockError("the number of workers applies only to a local cluster")
-    if not all(count is None or 1 <= count <= _SHARDS_MAX for count in (workers, shards)):
-        raise RowlockError(f"the numbers of workers and shards must be from 1 to {_SHARDS_MAX}")
+    if scheduler is not None and jobs is not None:
+        raise RowlockError("the number of jobs applies only to a local cluster")
+    if not all(count is None or 1 <= count <= _SHARDS_MAX for count in (jobs, shards)):
+        raise RowlockError(f"the numbers of jobs and shards must be from 1 to {_SHARDS_MAX}")
 
     search, report = _split([os.fspath(argument) for argument in arguments])
     # With --update-baseline, the file need not exist yet.
@@ -103,7 +103,7 @@ def check(
         progress = sys.stderr.isatty() and not {"-q", "--quiet"} & set(search)
 
     try:
-        with _connect(scheduler, workers) as client:
+        with _connect(scheduler, jobs) as client:
             contents = _run_shards(client, search, description, shards, progress)
     except (OSError, ValueError, distributed.KilledWorker, CancelledError) as error:
         raise RowlockError(f"the cluster could not run the check: {error}") from error
@@ -138,7 +138,7 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 @contextlib.contextmanager
-def _connect(scheduler: str | Client | None, workers: int | None) -> Iterator[Client]:
+def _connect(scheduler: str | Client | None, jobs: int | None) -> Iterator[Client]:
     from dask.system import CPU_COUNT
     from distributed import Client, LocalCluster
 
@@ -149,7 +149,7 @@ def _connect(scheduler: str | Client | None, workers: int | None) -> Iterator[Cl
             yield client
     else:
         cluster = LocalCluster(
-            n_workers=workers or CPU_COUNT,
+            n_workers=jobs or CPU_COUNT,
             threads_per_worker=1,
             processes=True,
             host="127.0.0.1",
@@ -215,7 +215,7 @@ def main() -> int:
     """Runs ``python -m rowlock.dask``, and returns its exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m rowlock.dask",
-        usage="%(prog)s [--scheduler ADDRESS | --workers N] [--shards N] PATH... [OPTION...]",
+        usage="%(prog)s [--scheduler ADDRESS | --jobs N] [--shards N] PATH... [OPTION...]",
         description="Runs `rowlock check` on a Dask cluster. The paths, the other options, the "
         "report and the exit code are those of `rowlock check`.",
         allow_abbrev=False,
@@ -223,7 +223,7 @@ def main() -> int:
     cluster = parser.add_mutually_exclusive_group()
     cluster.add_argument("--scheduler", metavar="ADDRESS", help="use this running scheduler")
     cluster.add_argument(
-        "--workers", metavar="N", type=int, help="size of the local cluster (default: all cores)"
+        "--jobs", metavar="N", type=int, help="number of parallel searches (default: all cores)"
     )
     parser.add_argument("--shards", metavar="N", type=int, help="number of Dask tasks")
     options, arguments = parser.parse_known_args()
