@@ -7,6 +7,7 @@ specific to Linux; see vdso(7) and elf(5).
 """
 
 import ctypes
+import mmap
 import os
 import struct
 
@@ -14,6 +15,7 @@ from rowlock import _arch
 
 _AT_SYSINFO_EHDR = 33
 _SHT_DYNSYM = 11
+_CODE = mmap.PROT_READ | mmap.PROT_EXEC
 
 _FUNCTIONS = ["clock_gettime", "gettimeofday", "time", "getrandom"]
 
@@ -34,16 +36,38 @@ def bypass() -> None:
     if not (base := getauxval(_AT_SYSINFO_EHDR)):
         return
     try:
-        with open("/proc/self/mem", "r+b", buffering=0) as memory:
-            symbols = _symbols(base)
-            for name in _FUNCTIONS:
-                if address := symbols.get((_arch.VDSO_PREFIX + name).encode()):
-                    os.pwrite(memory.fileno(), _arch.calling_code(name), address)
+        try:
+            _overwrite(base)
+        except OSError:
+            # A kernel with `proc_mem.force_override=ptrace` or `never` writes only to writable
+            # pages. This is not the first attempt, because other systems forbid writable code.
+            _protect(base, _CODE | mmap.PROT_WRITE)
+            _overwrite(base)
+            _protect(base, _CODE)
     except OSError as error:
         raise OSError(
             f"cannot control the clock of the function ({error}); run the check on a system that "
             "lets a process write to /proc/self/mem"
         ) from None
+
+
+def _overwrite(base: int) -> None:
+    # Unlike a direct store, a write to this file also updates the instruction cache of ARM64.
+    with open("/proc/self/mem", "r+b", buffering=0) as memory:
+        symbols = _symbols(base)
+        for name in _FUNCTIONS:
+            if address := symbols.get((_arch.VDSO_PREFIX + name).encode()):
+                os.pwrite(memory.fileno(), _arch.calling_code(name), address)
+
+
+def _protect(base: int, protection: int) -> None:
+    """Sets the protection of the whole mapping at `base`, which the kernel refuses to split."""
+    with open("/proc/self/maps", "rb") as mappings:
+        ranges = (line.split()[0].split(b"-") for line in mappings)
+        end = next(int(end, 16) for start, end in ranges if int(start, 16) == base)
+    mprotect = ctypes.CDLL(None, use_errno=True).mprotect
+    if mprotect(ctypes.c_void_p(base), ctypes.c_size_t(end - base), protection) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def _symbols(base: int) -> dict[bytes, int]:
