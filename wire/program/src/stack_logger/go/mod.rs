@@ -9,9 +9,10 @@
 
 mod line_table;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
@@ -74,14 +75,23 @@ impl GoWrite {
 }
 
 /// The user's module. In the paths of its files, `go build -trimpath` replaces its directory with its name.
+#[derive(Clone)]
 struct Module {
     name: String,
     directory: PathBuf,
 }
 
 impl Module {
-    /// Returns the module that contains a directory.
+    /// Returns the module that contains a directory. Every statement needs it, so the result is cached.
     fn around(directory: &Path) -> Option<Module> {
+        static KNOWN: Mutex<BTreeMap<PathBuf, Option<Module>>> = Mutex::new(BTreeMap::new());
+        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = known.entry(directory.to_owned());
+        entry.or_insert_with(|| Module::read(directory)).clone()
+    }
+
+    /// Reads the nearest `go.mod` in or above a directory.
+    fn read(directory: &Path) -> Option<Module> {
         let top = directory
             .ancestors()
             .find(|top| top.join("go.mod").is_file())?;
@@ -344,5 +354,14 @@ mod tests {
         assert_eq!(function_around(source, 3), Some(("Claim", 1)));
         assert_eq!(function_around(source, 5), Some(("get", 5)));
         assert_eq!(function_around(source, 7), None);
+    }
+
+    #[test]
+    fn the_manifest_is_read_only_once() {
+        let directory = tempfile::tempdir().unwrap();
+        for text in ["module shop", "module other"] {
+            fs::write(directory.path().join("go.mod"), text).unwrap();
+            assert_eq!(Module::around(directory.path()).unwrap().name, "shop");
+        }
     }
 }
