@@ -34,7 +34,7 @@ use crate::blame::{BlameView, CACHED_VALUE, StatementView, process, through};
 use crate::finding::error_name;
 use crate::frame::Tone;
 use crate::layout::{pluralize, truncate, width, wrap};
-use crate::shorten::shorten_to_condition;
+use crate::shorten::{shorten_to_condition, shorten_to_subqueries};
 use crate::site::Site;
 use crate::style::{Palette, paint};
 use crate::terminal::RenderOptions;
@@ -48,6 +48,8 @@ const MARK_CHARS: usize = 3;
 const VALUE_WIDTH: usize = 24;
 /// The width to which the SQL of a statement is shortened, before it is wrapped.
 const SQL_WIDTH: usize = 160;
+/// The same width for a statement that is both the check and the act, and so contains the whole race.
+const WHOLE_RACE_SQL_WIDTH: usize = 480;
 /// The terminal width that is passed to `annotate-snippets`. It is so large that the library never
 /// shortens a line. The library would remove the start of a long line, and could cut a secret in
 /// two, which would then not be masked.
@@ -138,6 +140,10 @@ impl Excerpt<'_> {
             } else {
                 Some(format!("relies on {CACHED_VALUE}"))
             };
+            let is_one_statement = matches!(
+                Vec::from_iter(blame.statements())[..],
+                [check, act] if check.event == act.event && !check.is_in_routine && !act.is_in_routine
+            );
             for (view, sequel) in blame.statements().zip([first_sequel, None]) {
                 let sequel = sequel.map_or(String::new(), |text| format!("; {text}"));
                 let frame = view.place.as_ref().filter(|_| !view.is_at_view());
@@ -164,7 +170,12 @@ impl Excerpt<'_> {
                     continue;
                 }
                 if let Some(sql) = view.sql().filter(|sql| !shows_sql(frame, sql, room)) {
-                    notes.push(format!("{role}: {}", shorten_to_condition(&sql, SQL_WIDTH)));
+                    if !is_one_statement {
+                        notes.push(format!("{role}: {}", shorten_to_condition(&sql, SQL_WIDTH)));
+                    } else if view.role == blame.act.role {
+                        let sql = shorten_to_subqueries(&sql, WHOLE_RACE_SQL_WIDTH);
+                        notes.push(format!("{} and {role}: {sql}", blame.check.role));
+                    }
                 }
                 notes.extend(library_note(&role, frame));
                 let text = format!("{role}: {}{sequel}", result(violation, view));

@@ -86,6 +86,31 @@ pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
     truncate(&format!("{head} {condition}{rest}"), limit)
 }
 
+/// Like [`shorten_to_condition`], but elides the lists of the outer statement before any subquery. In a
+/// claim such as `UPDATE job SET … WHERE id = (SELECT …)`, the subquery is the check.
+pub(crate) fn shorten_to_subqueries(sql: &str, limit: usize) -> String {
+    if width(sql) <= limit || !has_subquery(sql) {
+        return shorten_to_condition(sql, limit);
+    }
+    let sql = mask(sql);
+    let short = without_clause(&sql, &["SET", "RETURNING"]);
+    // A subquery can also be in one of those lists.
+    let queries = |text: &str| {
+        keywords(text)
+            .iter()
+            .filter(|word| *word == "SELECT")
+            .count()
+    };
+    truncate(
+        if queries(&short) == queries(&sql) {
+            &short
+        } else {
+            &sql
+        },
+        limit,
+    )
+}
+
 /// Replaces the assignments in the `SET` clause of an `UPDATE` with `…`, except those to `columns`.
 /// `sql` must be on one line. Returns `None` if the statement assigns to none of `columns`.
 pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
@@ -499,5 +524,16 @@ mod tests {
             shorten("SELECT a, b, c FROM t WHERE x = 'FROM a ('", 30),
             "SELECT … FROM t WHERE x = 'FR…"
         );
+    }
+
+    #[test]
+    fn a_claim_keeps_its_subquery_rather_than_its_assignments() {
+        assert_eq!(
+            shorten_to_subqueries(&one_line(CLAIM), 140),
+            "UPDATE job SET … WHERE id = (SELECT id FROM job WHERE state = 'ready' ORDER BY id FOR \
+             UPDATE SKIP LOCKED LIMIT 1) RETURNING …"
+        );
+        let numbering = "UPDATE t SET n = (SELECT max(n) FROM t) WHERE id = 1";
+        assert!(shorten_to_subqueries(numbering, 45).contains("(SELECT max(n) FROM t)"));
     }
 }

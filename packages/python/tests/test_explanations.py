@@ -144,3 +144,17 @@ while True:
     (tmp_path / "claim.sql").write_text(function)
     report = report_of(tmp_path, worker, "--setup=claim.sql", "--only-series=1")
     assert "between the query at claim.sql:2 and the UPDATE at claim.sql:3" in report
+
+
+def test_a_claim_in_one_statement_is_printed_once_with_its_subquery(tmp_path):
+    condition = " AND ".join(f"n <> {number}" for number in range(1000, 1012))
+    claim = f"UPDATE counter SET n = 1 WHERE 0 = (SELECT min(n) FROM counter WHERE {condition})"
+    worker = f"""\
+CLAIM = "{claim}"
+if psycopg.connect(URL, autocommit=True).execute(CLAIM).rowcount:
+    handle([1])
+"""
+    (tmp_path / "worker.py").write_text(PRELUDE + worker)
+    options = ["--rows=INSERT INTO counter VALUES (0)", "--at-most-once=job * handled"]
+    report = " ".join(rowlock_run(tmp_path, options, sys.executable, "worker.py").stdout.split())
+    assert f"= check and act: {claim}" in report and "= act:" not in report
