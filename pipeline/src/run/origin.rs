@@ -125,26 +125,23 @@ pub(super) fn note_on_lost_jobs(
         return None;
     }
     let means = match origin {
-        Origin::Files => {
-            "an `[[at_end]]` table whose `sql` returns the unfinished jobs, such as \
-             `SELECT id FROM job WHERE NOT done`"
-        }
-        Origin::CommandLine => {
-            "`--at-end` with a query for unfinished jobs, such as \
-             `--at-end 'SELECT id FROM job WHERE NOT done'`"
-        }
-        Origin::NodeTest => {
-            "`atEnd` with a query for unfinished jobs, such as \
-             `atEnd: \"SELECT id FROM job WHERE NOT done\"`"
-        }
-        Origin::RustTest | Origin::PythonTest => {
-            "`at_end` with a query for unfinished jobs, such as \
-             `.at_end(NAME, \"SELECT id FROM job WHERE NOT done\")`"
-        }
+        Origin::Files => "an `[[at_end]]` table",
+        Origin::CommandLine => "`--at-end`",
+        Origin::NodeTest => "`atEnd`",
+        Origin::RustTest | Origin::PythonTest => "`.at_end(NAME, SQL)`",
     };
-    Some(format!(
-        "nothing checked that the jobs get finished, so workers that lose jobs would pass too; add {means}"
-    ))
+    // Without a producer, the programs need not be a queue. They may compete for a lock, for example.
+    Some(if case.live.enqueue.is_some() {
+        format!(
+            "nothing checked that the jobs get finished, so workers that lose jobs would pass too; \
+             add {means} with a query for unfinished jobs, such as `SELECT id FROM job WHERE NOT done`"
+        )
+    } else {
+        format!(
+            "nothing checked that the programs finish their work; to check that, add {means} with a \
+             query that returns a row while work remains"
+        )
+    })
 }
 
 /// Returns whether a property can be violated by work that is never done. An upper limit on the
@@ -255,6 +252,15 @@ mod tests {
         ] {
             let text = note(NEVER, &live_pass(), origin).unwrap();
             assert!(text.contains(means), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_note_speaks_of_jobs_only_if_some_are_enqueued() {
+        let queue = format!("{NEVER}\nenqueue = 'INSERT INTO job VALUES ({{n}})'");
+        for (keys, has_jobs) in [(NEVER, false), (&queue, true)] {
+            let text = note(keys, &live_pass(), Origin::Files).unwrap();
+            assert_eq!(text.contains("job"), has_jobs, "{text}");
         }
     }
 
