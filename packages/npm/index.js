@@ -1,6 +1,7 @@
 // Runs `rowlock run --format json` and reads its result. index.d.ts documents the functions.
 "use strict";
 
+const { executionAsyncResource } = require("node:async_hooks");
 const { spawn } = require("node:child_process");
 const { createHash } = require("node:crypto");
 const fs = require("node:fs");
@@ -147,13 +148,33 @@ function describe({ case: found, counterexample }) {
 
 const shellWord = (word) => (/^[\w./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
-/** Returns the command that runs the current file of tests again, as far as the runner reveals it. */
+/** Returns a regular expression that matches only `name`, quoted for the shell. */
+const namePattern = (name) => shellWord(`^${name.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")}$`);
+
+/**
+ * Returns the name of the running test of `node:test`, or of the outermost test around a subtest. The
+ * runner reveals the test only until its first `await`, after which the result is `undefined`.
+ */
+function nodeTestName() {
+  let name;
+  // The root has no parent, and suites and hooks have other classes.
+  for (let test = executionAsyncResource(); test.constructor?.name === "Test" && test.parent; test = test.parent) {
+    name = test.name;
+  }
+  return name;
+}
+
+/** Returns the command that runs the current test again, or more tests if the runner does not reveal it. */
 function testCommand() {
   if (process.env.VITEST) return "npx vitest run";
   if (process.env.JEST_WORKER_ID) return "npx jest";
   const script = process.argv[1];
   if (!script || script.includes("node_modules")) return "npm test";
-  return `node ${process.env.NODE_TEST_CONTEXT ? "--test " : ""}${shellWord(path.relative(".", script))}`;
+  const name = nodeTestName();
+  // As in the Python package, a name that may contain a password is not repeated.
+  const filter = name && !/:\/\/|password=/i.test(name) && `--test-name-pattern=${namePattern(name)}`;
+  const words = ["node", process.env.NODE_TEST_CONTEXT && "--test", filter, shellWord(path.relative(".", script))];
+  return words.filter(Boolean).join(" ");
 }
 
 /**
@@ -169,7 +190,7 @@ function checkName(program, cwd, words) {
   return `check ${createHash("sha256").update(stable).digest("hex").slice(0, 8)}`;
 }
 
-function makeResult(objects, diagnostics, htmlReport) {
+function makeResult(objects, diagnostics, htmlReport, rerun) {
   const { case: found, confirmation, fixes } = objects;
   const counts = Object.entries(found.counts ?? {}).filter(([, count]) => /^\d+$/.test(count));
   const parts = [
@@ -177,7 +198,7 @@ function makeResult(objects, diagnostics, htmlReport) {
     describe(objects),
     confirmation?.message,
     fixes?.text?.trim(),
-    found.schedule_file && `replay it: ROWLOCK_REPLAY=${shellWord(found.schedule_file)} ${testCommand()}`,
+    found.schedule_file && `replay it: ROWLOCK_REPLAY=${shellWord(found.schedule_file)} ${rerun}`,
     htmlReport && `HTML report: ${htmlReport}`,
   ];
   return {
@@ -208,6 +229,8 @@ function summary({ verdict, kind, property }) {
 
 async function check({ command, cwd = process.cwd(), env, html, signal, ...others }) {
   if (!command?.length) throw new TypeError("there is nothing to check; give a command");
+  // This must precede the first `await`; see `nodeTestName`.
+  const rerun = testCommand();
   const program = typeof command === "string" ? ["sh", "-c", command] : command;
   const words = Object.entries(others).flatMap(toArguments);
   cwd = filePath(cwd);
@@ -224,7 +247,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
       throw new RowlockError(`rowlock exited with status ${status}\n${diagnostics}`);
     }
     if (["violated", "review"].includes(objects.case.verdict)) htmlReport = report;
-    return makeResult(objects, diagnostics, htmlReport);
+    return makeResult(objects, diagnostics, htmlReport, rerun);
   } finally {
     if (temporary && !htmlReport) fs.rmSync(temporary, { recursive: true, force: true });
   }

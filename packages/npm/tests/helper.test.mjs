@@ -38,6 +38,7 @@ test("a failure is saved, tried first, and replayed", async () => {
   const { message } = await assertHolds({ ...options, command: withPath("aB3dE5") }).catch((error) => error);
   options.command = withPath("Zy9xW7");
   assert.doesNotMatch(message, /-v shows/);
+  assert.match(message, / --test-name-pattern='\^a failure is saved, tried first, and replayed\$' \S*helper/);
   await assert.rejects(assertNoViolation(options), /its order still fails/);
   const [, file] = message.match(/\nreplay it: ROWLOCK_REPLAY='?(.*\.schedule)/);
   const { report } = await check({ ...options, env: { ROWLOCK_REPLAY: file } });
