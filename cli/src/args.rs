@@ -88,6 +88,31 @@ pub(crate) enum TryFixes {
     Never,
 }
 
+/// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
+/// Raise the revision, here and in `packages/rowlock/src/command.rs`, when an older command would misunderstand
+/// the crate.
+const RUST_INTERFACE: &str = concat!("rust/", env!("CARGO_PKG_VERSION"), "/3");
+
+/// The values of `--caller`: the packages that run the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Caller {
+    #[value(name = RUST_INTERFACE)]
+    Rust,
+    Python,
+    Node,
+    /// A Dask worker, whose shard must exit when its standard input is closed.
+    Dask,
+}
+
+/// The values of `--expects`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Expected {
+    /// Any verdict that passes.
+    Pass,
+    /// Only `holds`, so `run` spends its budget on the search of all orders first.
+    Holds,
+}
+
 /// The value of `--seed`: one seed, or a range of consecutive seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(into = "String", try_from = "String")]
@@ -259,10 +284,14 @@ pub(crate) struct CheckOptions {
     #[arg(long, hide = true, value_name = "NAME")]
     #[serde(skip)]
     pub(crate) test_name: Option<String>,
-    /// Keep a regression file for the check that --test-name names
+    /// Passing result that the test asserts. A violation is then kept as a regression file
     #[arg(long, hide = true, requires = "test_name")]
     #[serde(skip)]
-    pub(crate) expects_pass: bool,
+    pub(crate) expects: Option<Expected>,
+    /// Package that runs this command. Advice then names the methods of that package
+    #[arg(long, hide = true)]
+    #[serde(skip)]
+    pub(crate) caller: Option<Caller>,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) limits: Limits,

@@ -11,8 +11,8 @@ use rowlock_pipeline::replay::Target;
 use rowlock_pipeline::report::HtmlReport;
 use rowlock_pipeline::report::policy::{FailOn, Policy};
 use rowlock_pipeline::run::{
-    CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
-    TestCheck,
+    CheckOptions, ExploreOptions, Failure, Origin, ProgramLimits, RealServer, ReplayHints,
+    SearchMode, TestCheck,
 };
 use rowlock_pipeline::settings::Settings;
 use rowlock_pipeline::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Threads};
@@ -85,7 +85,7 @@ impl Check {
         let test = args
             .test_name
             .as_ref()
-            .map(|name| TestCheck::new(name, &project, args.expects_pass));
+            .map(|name| TestCheck::new(name, &project, args.expects.is_some()));
         let mut check = Check::from_args(args, allow_programs)?;
         let arguments = std::env::args_os().skip(1);
         check.options.arguments =
@@ -163,6 +163,12 @@ impl Check {
                 _ => ReplayHints::Relevant,
             },
             timings: args.timings,
+            origin: match args.caller {
+                Some(args::Caller::Rust) => Origin::RustTest,
+                Some(args::Caller::Python) => Origin::PythonTest,
+                Some(args::Caller::Node) => Origin::NodeTest,
+                Some(args::Caller::Dask) | None => Origin::Files,
+            },
             ..CheckOptions::default()
         };
         Ok(Check {

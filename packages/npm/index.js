@@ -182,7 +182,7 @@ function testCommand() {
  * runners have no common way to name the current test, so the name is a digest of what is checked.
  */
 function checkName(program, cwd, words) {
-  const subject = words.filter((word) => !/^--(confirm$|budget=|max-time=|seed=|search-first$|expects-pass$)/.test(word));
+  const subject = words.filter((word) => !/^--(confirm$|budget=|max-time=|seed=|expects=)/.test(word));
   const text = [cwd, ...subject, ...program].join("\n").replaceAll(process.execPath, "node").replaceAll(process.cwd(), ".");
   // `mkdtemp` ends the name of a directory with six random characters.
   const parts = text.split(os.tmpdir() + path.sep);
@@ -239,7 +239,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
   let htmlReport;
   try {
-    const run = ["run", "--node-test", "--format=json", "--color=never", `--html=${report}`, ...words];
+    const run = ["run", "--caller=node", "--format=json", "--color=never", `--html=${report}`, ...words];
     const { status, stdout, stderr } = await execute([...run, "--", ...program], { cwd, env, signal });
     const diagnostics = stderr.replace(`HTML report: ${report}\n`, "");
     const objects = VERDICT_EXIT_CODES.includes(status) ? parseObjects(stdout) : {};
@@ -272,13 +272,13 @@ function checkThoroughly({ budget, options = [], ...others }, ...words) {
 }
 
 async function assertHolds(options) {
-  const result = await checkThoroughly(options, "--search-first", "--expects-pass");
+  const result = await checkThoroughly(options, "--expects=holds");
   if (!result.passes || result.verdict === "no-violation") failToPass("holds", result);
   return result;
 }
 
 async function assertNoViolation({ options = [], ...others }) {
-  const result = await check({ ...others, options: [options, "--expects-pass"].flat() });
+  const result = await check({ ...others, options: [options, "--expects=pass"].flat() });
   if (!result.passes) failToPass("no violation", result);
   // Some test runners hide what a test that passes has written to the `console`.
   if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.claim}\n`);

@@ -116,12 +116,6 @@ pub(crate) struct Args {
     /// --handled, all kinds]
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
-    /// Name the options of the Node.js helper in advice
-    #[arg(long, hide = true)]
-    node_test: bool,
-    /// Spend the budget on the search of all orders first, for `assertHolds` of the Node.js helper
-    #[arg(long, hide = true)]
-    search_first: bool,
     /// Longest time for which a delay may pause an instance. The time is simulated, so the check
     /// does not wait for it
     #[arg(long, value_name = "DURATION", default_value = "1h")]
@@ -172,12 +166,11 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let mut program = program_scenario(&args)?;
     reject_simulator_options(&args)?;
     let databases = databases(&args);
+    let searches_first = args.options.expects == Some(args::Expected::Holds);
     let mut config = config::Check::with_replays(args.options, true)?;
-    config.options.origin = if args.node_test {
-        Origin::NodeTest
-    } else {
-        Origin::CommandLine
-    };
+    if config.options.origin == Origin::Files {
+        config.options.origin = Origin::CommandLine;
+    }
     let options = &config.options;
     program.isolation.clone_from(&options.filter.isolations);
     output.with_html(&options.html, config.is_human(), || {
@@ -190,7 +183,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             input::on_versions(&options.filter.databases, defaults, |v| program.build(v));
         let mut scenario = scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))?;
         for case in &mut scenario.cases {
-            case.live.searches_first = args.search_first;
+            case.live.searches_first = searches_first;
         }
         let files = [Ok(scenario)];
         check::report(Suite::select(&files, options), &config, output)

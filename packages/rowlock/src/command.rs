@@ -10,8 +10,8 @@ use crate::locate;
 use crate::outcome::{Error, Outcome};
 
 /// The option that passes this crate's version and the revision of its interface to the `rowlock`
-/// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
-const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/3");
+/// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/args.rs`.
+const INTERFACE: &str = concat!("--caller=rust/", env!("CARGO_PKG_VERSION"), "/3");
 
 const OPTIONS: [&str; 4] = [
     "--allow-programs",

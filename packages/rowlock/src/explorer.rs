@@ -474,7 +474,7 @@ impl Explorer {
             expectation,
             Some(Expectation::Holds | Expectation::NoViolation)
         );
-        options.extend(expects_pass.then(|| "--expects-pass".to_owned()));
+        options.extend(expects_pass.then(|| "--expects=pass".to_owned()));
         let expects_violation = matches!(expectation, Some(Expectation::Violated { .. }));
         let scenario = self.scenario_for(expectation).to_string();
         let mut outcome = command::check(&scenario, &options, expects_violation)?;

@@ -16,11 +16,6 @@ use crate::output::Output;
 use crate::progress::ProgressBar;
 use crate::{args, config, interrupt};
 
-/// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
-/// Raise the revision, here and in `packages/rowlock/src/command.rs`, when an older command would misunderstand
-/// the crate.
-const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3");
-
 /// Find race conditions in scenario files, which describe concurrent SQL in TOML
 ///
 /// A scenario has tables, processes that run SQL concurrently, and conditions that must hold. This
@@ -49,12 +44,6 @@ pub(crate) struct Args {
     /// files that you trust
     #[arg(long)]
     allow_programs: bool,
-    /// Name the methods of the crate `rowlock` in advice, which must have this interface
-    #[arg(long, hide = true, value_name = "INTERFACE", value_parser = [RUST_INTERFACE])]
-    rust_test: Option<String>,
-    /// Name the methods of the pytest fixture in advice
-    #[arg(long, hide = true)]
-    python_test: bool,
     /// Do not let a check of programs pass on a system where Rowlock cannot control their clocks,
     /// such as macOS, because it would miss bugs with timeouts and leases. The verdict is then
     /// `incomplete`, unless you accept real clocks with ROWLOCK_SUPERVISOR=off
@@ -73,11 +62,6 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let mut config = config::Check::with_replays(args.options, args.allow_programs)?;
     config.options.requires_supervisor = args.require_supervisor;
-    if args.rust_test.is_some() {
-        config.options.origin = Origin::RustTest;
-    } else if args.python_test {
-        config.options.origin = Origin::PythonTest;
-    }
     output.with_html(&config.options.html, config.is_human(), || {
         let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
         report(Suite::select(&files, &config.options), &config, output)

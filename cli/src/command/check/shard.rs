@@ -30,9 +30,6 @@ pub(crate) struct Args {
     /// Print the number of tasks and the input files as JSON, and run nothing
     #[arg(long, hide = true, conflicts_with = "shard")]
     describe_tasks: bool,
-    /// Exit when standard input is closed, so as not to outlive a worker that is killed
-    #[arg(long, hide = true, requires = "shard")]
-    watch_stdin: bool,
 }
 
 impl Args {
@@ -46,6 +43,7 @@ impl Args {
 pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     refuse_report_options(&args.options)?;
     let described = describe_options(&args)?;
+    let watches_stdin = args.options.caller == Some(crate::args::Caller::Dask);
     let config = config::Check::from_args(args.options, args.allow_programs)?;
     let options = config.options;
     shard::refuse_real_server(&options)?;
@@ -64,7 +62,7 @@ pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     };
 
     interrupt::install_handler();
-    if args.shard.watch_stdin {
+    if watches_stdin {
         thread::spawn(exit_with_stdin);
     }
     let job = Job {

@@ -420,9 +420,9 @@ class Explorer:
             report = Path(temporary, "report.html")
             file.write_text(self._scenario(socket, **defaults), encoding="utf-8")
             command = [str(binary), "check", "-", *self._arguments]
-            command += ["--allow-programs", "--python-test", f"--html={report}"]
+            command += ["--allow-programs", "--caller=python", f"--html={report}"]
             command += [f"--project={self._project}", f"--test-name={check_name}"]
-            command += ["--expects-pass"] if expects_pass else []
+            command += ["--expects=pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server, file.open("rb") as scenario:
                 confirm = ["--confirm"] if self._confirms else []

@@ -45,7 +45,7 @@ def run_shard(number: int, count: int, work: Work) -> bytes:
     with tempfile.TemporaryDirectory(dir=get_worker().local_directory) as temporary:
         file = Path(temporary, "shard").absolute()
         command = [str(find_binary()), "check", f"--shard={number}/{count}", f"--shard-file={file}"]
-        command += ["--jobs=1", "--watch-stdin"]
+        command += ["--jobs=1", "--caller=dask"]
         with subprocess.Popen(
             [*command, *work.arguments],
             cwd=_unpack(work, Path(temporary, "files")),
@@ -54,7 +54,7 @@ def run_shard(number: int, count: int, work: Work) -> bytes:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         ) as process:
-            # `communicate` would close standard input, which ends a process with `--watch-stdin`.
+            # `communicate` would close standard input, which ends a process with `--caller=dask`.
             assert process.stdout
             output = process.stdout.read().decode(errors="replace").strip()
             if status := process.wait():
