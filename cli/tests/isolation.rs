@@ -63,3 +63,16 @@ fn a_level_at_which_nothing_can_run_is_an_error() {
         );
     }
 }
+
+#[test]
+fn no_case_passes_at_a_level_that_all_its_processes_override() {
+    let directory = directory();
+    let text = format!("{SKEW}isolation = 'serializable'");
+    fs::write(directory.path().join("skew.toml"), text).unwrap();
+    let arguments = ["check", "skew.toml", "--isolation=repeatable read"];
+    assert_reports(
+        &rowlock(directory.path(), &arguments),
+        2,
+        &["no case matches"],
+    );
+}

@@ -176,7 +176,8 @@ pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
     let advice = match origin {
         Origin::Files if !filter.isolations.is_empty() => {
             "run `rowlock list` to see the available cases. `--isolation` leaves out a database \
-             that lacks the level, and a variant whose own `isolation = [...]` does not list it"
+             that lacks the level, a variant whose own `isolation = [...]` does not list it, and a \
+             case whose processes all set another level"
         }
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine | Origin::NodeTest => "a program has no variants",

@@ -230,9 +230,17 @@ fn select_cases<'a>(scenario: &'a Scenario, config: &CheckOptions) -> Vec<Select
         // Pinned schedules run only on the simulator.
         .filter(|case| config.real.is_none() || !case.processes.is_empty())
         .filter(|case| filter.includes(&case.variant, case.version, case.isolation))
+        .filter(|case| filter.isolations.is_empty() || uses_its_level(case))
         .filter(|case| config.may_replay(scenario, case))
         .map(|case| SelectedCase::new(scenario, case))
         .collect()
+}
+
+/// Returns false if every process overrides the isolation level of a case. Its verdict would then say
+/// nothing about the level that `--isolation` has asked for.
+fn uses_its_level(case: &Case) -> bool {
+    let mut levels = case.processes.iter().map(|process| process.isolation);
+    case.processes.is_empty() || levels.any(|level| level == case.isolation)
 }
 
 /// Duplicates each explorable case once per seed, if `--seed` is a range.
