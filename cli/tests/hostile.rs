@@ -273,7 +273,7 @@ fn the_time_limit_covers_all_files_together() {
             "check a.toml b.toml c.toml --jobs 2",
             "of 3 cases were not checked",
         ),
-        ("replay a.schedule c.schedule --on sim", "0 confirmed"),
+        ("replay a.schedule c.schedule --on sim", "were not replayed"),
         (
             "spec a.spec c.spec --on sim",
             "c.spec, after 0 permutations",

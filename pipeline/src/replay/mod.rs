@@ -78,7 +78,7 @@ pub enum ReplayEvent<'a> {
         /// The cause.
         failure: &'a Failure,
     },
-    /// The remaining schedules will not run because of an interrupt. Holds a message to that effect.
+    /// The remaining schedules will not run because of an interrupt or the time limit. Holds a message to that effect.
     Interrupted(&'a str),
 }
 
@@ -94,16 +94,18 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
     let loaded = harnesses.load_schedules(config)?;
     let stopwatch = supervise::Stopwatch::default();
     for item in &select(&loaded, config, on_event)? {
-        if supervise::is_interrupted() {
-            let message = "interrupted: the remaining schedules were not replayed";
+        if supervise::is_interrupted() || stopwatch.has_reached(&config.limits) {
+            let message = if supervise::is_interrupted() {
+                "interrupted: the remaining schedules were not replayed"
+            } else {
+                "--max-time was reached: the remaining schedules were not replayed"
+            };
             config
                 .html
                 .add_failure(&Failure::Environment(message.to_owned()));
             return on_event(ReplayEvent::Interrupted(message));
         }
-        if !stopwatch.has_reached(&config.limits)
-            && let Some(diagnostic) = programs::obstacle(item, config)
-        {
+        if let Some(diagnostic) = programs::obstacle(item, config) {
             config.html.add_error(&item.case, &diagnostic);
             let kind = ProblemKind::Unsupported;
             on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))?;

@@ -20,7 +20,7 @@ pub fn render(run: &RunReport) -> String {
     report.add_test_suites(run.files.iter().map(test_suite));
     if run.unchecked > 0 {
         let cases = pluralize(run.unchecked as u64, "case");
-        let message = format!("interrupted: {cases} not checked");
+        let message = format!("out of time or interrupted: {cases} not checked");
         let status = non_success(Status::Inconclusive, &message, &message);
         let mut suite = TestSuite::new("rowlock");
         suite.add_test_case(TestCase::new("remaining cases", status));
