@@ -20,7 +20,7 @@ def test_a_mistyped_path_is_an_error():
         Explorer().setup("shema.sql")
 
 
-def test_directories_files_and_text_run_in_their_order(tmp_path, monkeypatch):
+def test_directories_files_and_text_run_in_their_order(rowlock, tmp_path, monkeypatch):
     def increment(url):
         psycopg.connect(url, autocommit=True).execute("UPDATE counter SET n = n + 1")
 
@@ -28,6 +28,6 @@ def test_directories_files_and_text_run_in_their_order(tmp_path, monkeypatch):
     Path("db").mkdir()
     Path("db/1_table.sql").write_text("CREATE TABLE counter (n int)")
     Path("rows.sql").write_text("INSERT INTO counter VALUES (4)")
-    explorer = Explorer().setup("db").setup("rows.sql").setup("UPDATE counter SET n = 10 * n")
+    explorer = rowlock.setup("db").setup("rows.sql").setup("UPDATE counter SET n = 10 * n")
     explorer.process(increment, count=2).never("42", "SELECT n FROM counter WHERE n = 42")
     explorer.assert_violated("42")

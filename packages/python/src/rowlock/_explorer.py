@@ -422,6 +422,10 @@ class Explorer:
             command = [str(binary), "check", "-", *self._arguments]
             command += ["--allow-programs", "--caller=python", f"--html={report}"]
             command += [f"--project={self._project}", f"--test-name={check_name}"]
+            # A test could read a directory of migrations by itself, wherever that is.
+            has_directory = any(isinstance(part, Path) for part in self._setup)
+            if has_directory and "--allow-outside-files" not in command:
+                command.append("--allow-outside-files")
             command += ["--expects=pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server, file.open("rb") as scenario:
