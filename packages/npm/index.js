@@ -153,7 +153,7 @@ const namePattern = (name) => shellWord(`^${name.replace(/[\\^$.*+?()[\]{}|]/g, 
 
 /**
  * Returns the name of the running test of `node:test`, or of the outermost test around a subtest. The
- * runner reveals the test only until its first `await`, after which the result is `undefined`.
+ * runner reveals the test only before the test has awaited anything. Later, the result is `undefined`.
  */
 function nodeTestName() {
   let name;

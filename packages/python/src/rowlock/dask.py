@@ -124,7 +124,10 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     for argument in rest:
         name, has_value, _ = argument.partition("=")
         if name in ("--jobs", "--threads", "--shard", "--shard-file"):
-            raise RowlockError(f"{name} does not apply: Dask runs one shard on each core")
+            raise RowlockError(
+                f"{name} does not apply to a shard on Dask, which has one core; "
+                "set `jobs` or `shards` for the whole check instead"
+            )
         if name == "--baseline":
             report.append(argument if has_value else f"{name}={next(rest, '')}")
         elif name in _REPORT_OPTIONS:
