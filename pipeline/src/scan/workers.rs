@@ -233,7 +233,7 @@ impl Scan<'_> {
         }
         let startup = racer.start_server(spec)?;
         lock(&self.queue).excuse_startup(assignment, startup);
-        Ok(late_fork::are_usable(racer, spec, assignment.deadline))
+        late_fork::are_usable(racer, spec, assignment.deadline)
     }
 
     fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, assignment: Assignment) {

@@ -11,8 +11,9 @@ use rowlock_model::sql_text::{Statement, Token, Verb};
 use rowlock_real::proxy::Swap;
 use rowlock_reports::scan::Cost;
 
-use super::racer::Racer;
+use super::racer::{ProbeError, Probed, Racer};
 use crate::Dialect;
+use crate::run::Failure;
 use crate::scan::options::lock;
 use crate::scan::request::capture::Captured;
 use crate::scan::request::spec::RaceSpec;
@@ -20,31 +21,40 @@ use crate::scan::rows::shape::{Usage, Vocabulary};
 
 /// Returns whether each request of a race that has a late fork behaves as in its test. That takes
 /// one run for each such fork, which needs a real database server.
+///
+/// # Errors
+/// Fails only with an error that must end the whole scan.
 pub(crate) fn are_usable(
     racer: &mut Racer<'_>,
     spec: &RaceSpec,
     deadline: Option<Instant>,
-) -> bool {
+) -> Result<bool, Failure> {
     let known = &spec.state.vocabulary;
-    spec.requests.iter().all(|request| {
+    for request in &spec.requests {
         let Some(fork) = request.fork().filter(|fork| fork.is_late) else {
-            return true;
+            continue;
         };
-        let Some(replayed) = fork
-            .replayed
-            .get_or_init(|| replay(racer, spec, request, deadline))
-        else {
-            return false;
+        let replayed = match fork.replayed.get() {
+            Some(replayed) => replayed,
+            None => {
+                let replayed = replay(racer, spec, request, deadline)?;
+                fork.replayed.get_or_init(|| replayed)
+            }
+        };
+        let Some(replayed) = replayed else {
+            return Ok(false);
         };
         let requests = spec.requests.iter();
         let written = requests
             .flat_map(|each| Usage::of(&each.statements, known).written)
             .collect();
-        repeats(
-            &accesses(&request.statements, known.dialect, known, &written),
-            &accesses(replayed, spec.state.database, known, &written),
-        )
-    })
+        let in_test = accesses(&request.statements, known.dialect, known, &written);
+        let in_replay = accesses(replayed, spec.state.database, known, &written);
+        if !repeats(&in_test, &in_replay) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Sends a request alone from the rows of its test. Returns its statements if it gets the same status
@@ -54,22 +64,33 @@ fn replay(
     spec: &RaceSpec,
     request: &Arc<Captured>,
     deadline: Option<Instant>,
-) -> Option<Vec<String>> {
+) -> Result<Option<Vec<String>>, Failure> {
+    let Ok(recorded) = &request.replay else {
+        return Ok(None);
+    };
     let alone = RaceSpec {
         requests: vec![Arc::clone(request)],
-        state: Arc::clone(&request.replay.as_ref().ok()?.state),
+        state: Arc::clone(&recorded.state),
         swap: Swap::default(),
         ..spec.clone()
     };
     let mut cost = Cost::default();
     let probed = racer.probe(&alone, &[0], deadline, &mut cost);
     lock(racer.context.results).cost += cost;
-    let turn = probed.ok()?.turns.pop()?;
-    let statements = turn
-        .statements
-        .iter()
-        .map(|statement| statement.sql.to_string());
-    (turn.status() == Some(request.status)).then(|| statements.collect())
+    statements_if_status(probed, request.status)
+}
+
+fn statements_if_status(
+    probed: Result<Probed, ProbeError>,
+    status: u16,
+) -> Result<Option<Vec<String>>, Failure> {
+    let turn = match probed {
+        Ok(mut probed) => probed.turns.pop(),
+        Err(ProbeError::Impossible | ProbeError::Run(_)) => None,
+        Err(ProbeError::Fatal(failure)) => return Err(failure),
+    };
+    let turn = turn.filter(|turn| turn.status() == Some(status));
+    Ok(turn.map(|turn| Vec::from_iter(turn.statements.iter().map(|each| each.sql.to_string()))))
 }
 
 /// A use of the database that can matter in a race.
@@ -163,5 +184,12 @@ mod tests {
             replayed.remove(omitted);
             assert_eq!(repeats(&of(&statements), &of(&replayed)), omitted == 0);
         }
+    }
+
+    #[test]
+    fn a_fatal_error_is_not_taken_for_an_unusable_fork() {
+        let after = |error| statements_if_status(Err(error), 200);
+        assert!(matches!(after(ProbeError::Impossible), Ok(None)));
+        assert!(after(ProbeError::Fatal(Failure::BrokenPipe)).is_err());
     }
 }
