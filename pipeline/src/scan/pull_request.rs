@@ -232,12 +232,11 @@ impl PullRequest<'_, '_> {
         &mut self,
         notes: &Notes,
         raced: &Raced,
-        mut races: &[Race],
+        races: &[Race],
         compared: &BTreeSet<usize>,
     ) -> Result<(Notes, Remarks), Failure> {
         if !self.scanner.suite.has_named_tests() {
-            self.unrepeated
-                .extend_from_slice(std::mem::take(&mut races));
+            return self.run_traffic_on_base(races, compared);
         }
         let aim = match (races.is_empty(), compared.is_empty()) {
             _ if supervise::is_interrupted() => return Ok(Default::default()),
@@ -266,11 +265,7 @@ impl PullRequest<'_, '_> {
                     noted: compared,
                     aim,
                 };
-                let noted = if scanner.suite.has_named_tests() {
-                    scanner.run_again(&rerun, scan, &mut selection)
-                } else {
-                    scanner.note_all(version, scan)
-                };
+                let noted = scanner.run_again(&rerun, scan, &mut selection);
                 Ok((noted, scan.results(notes, &selection)?))
             })?;
         // If the base rejects a request or has no route for it, the request cannot have a race
@@ -303,6 +298,26 @@ impl PullRequest<'_, '_> {
             }
         }
         Ok((on_base, remarks))
+    }
+
+    /// Takes the place of [`run_on_base`](Self::run_on_base) for a suite without named tests. Such a
+    /// suite cannot send the same requests again, so its `races` are left to
+    /// [`settle_unrepeated`](Self::settle_unrepeated).
+    fn run_traffic_on_base(
+        &mut self,
+        races: &[Race],
+        compared: &BTreeSet<usize>,
+    ) -> Result<(Notes, Remarks), Failure> {
+        self.unrepeated.extend_from_slice(races);
+        if compared.is_empty() || supervise::is_interrupted() {
+            return Ok(Default::default());
+        }
+        self.with_base(&[], |scanner, version, scan| {
+            let (notes, remarks) = scanner.note_all(version, scan);
+            // No race has run, but the traffic command may have failed.
+            scan.results(&notes, &Selection::default())?;
+            Ok((notes, remarks))
+        })
     }
 
     /// Looks for the open findings with other requests, if the base commit could not repeat theirs.

@@ -8,7 +8,7 @@ use rowlock_reports::scan::{Coverage, Reason};
 use super::options::lock;
 use super::plan::notes::Notes;
 use super::plan::planner::tests::{BUY, test};
-use super::request::capture::Role;
+use super::request::capture::{NoReplay, Role};
 use super::suite::diff::Entered;
 use super::suite::diff::tests::Repository;
 use super::suite::{Edits, Event, Forked, Receiver, Remarks, TestRun};
@@ -81,9 +81,9 @@ impl Suite for FakeSuite {
                 .functions
                 .extend(fake.function.map(str::to_owned));
             test.requests[0].replay = Err(if is_raced || fake.has_obstacle {
-                "there is no server".to_owned().into()
+                NoReplay::Obstacle("there is no server".to_owned().into())
             } else {
-                Reason::NotSentAgain
+                NoReplay::NoFork
             });
             test.has_passed = self.runs.is_empty() || !fake.passes_once;
             test.requests.truncate(usize::from(test.has_passed));

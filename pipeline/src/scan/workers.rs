@@ -202,22 +202,20 @@ impl Scan<'_> {
             let is_ready = self.unless_failed(prepared.flatten()) == Some(true);
             // The work is dropped before the queue is updated, so that a waiting test finds its forks
             // gone.
-            let found = match work {
-                Work::Race(spec) if is_ready => {
-                    self.race(&mut racer, spec, assignment);
-                    continue;
-                }
+            match work {
+                Work::Race(spec) if is_ready => self.race(&mut racer, spec, assignment),
                 Work::Probe(probe) if is_ready => {
-                    self.unless_failed(probe::run(&mut racer, &probe, assignment))
+                    let found = self.unless_failed(probe::run(&mut racer, &probe, assignment));
+                    drop(probe);
+                    self.update(|queue| {
+                        queue.end_probe(assignment, found.unwrap_or_default(), Instant::now())
+                    });
                 }
                 unready => {
-                    lock(&self.planner).withdraw(&unready);
-                    None
+                    lock(&self.planner).withdraw(unready);
+                    self.update(|queue| queue.end(assignment, Instant::now()));
                 }
-            };
-            self.update(|queue| {
-                queue.end_probe(assignment, found.unwrap_or_default(), Instant::now())
-            });
+            }
         }
     }
 

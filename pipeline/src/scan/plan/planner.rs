@@ -304,7 +304,7 @@ impl<'a> Planner<'a> {
 
     /// Takes back work for which a late fork has turned out to be unusable, so that it is planned
     /// anew when its tests run again.
-    pub(crate) fn withdraw(&mut self, work: &Work) {
+    pub(crate) fn withdraw(&mut self, work: Work) {
         self.planned.remove(&work.key());
         let spec = work.spec();
         self.pairs.withdraw(&spec.race);
@@ -329,7 +329,7 @@ impl<'a> Planner<'a> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::scan::request::capture::{Handler, Impact, Rank, Replay, Role};
+    use crate::scan::request::capture::{Handler, Impact, NoReplay, Rank, Replay, Role};
     use crate::scan::rows::state::tests::state;
 
     pub(crate) const BUY: &str = "UPDATE seat SET owner = 1";
@@ -677,7 +677,7 @@ pub(crate) mod tests {
         // The first request is only a partner in a pair.
         for at in [0, 1] {
             let mut lacking = complete.clone();
-            lacking.requests[at].replay = Err(rowlock_reports::scan::Reason::NotSentAgain);
+            lacking.requests[at].replay = Err(NoReplay::NoFork);
             for (tests, is_missed) in [
                 ([&lacking, &lacking], true),
                 ([&lacking, &complete], false),
@@ -704,10 +704,11 @@ pub(crate) mod tests {
         let test = test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]);
         let known = &state("").vocabulary;
         for work in planner.add(test.clone(), known) {
-            planner.withdraw(&work);
+            let key = work.key();
+            planner.withdraw(work);
             planner.pairs.forget_tests(&[""].into());
             let again = planner.add(test.clone(), known);
-            assert_eq!(Vec::from_iter(again.iter().map(Work::key)), [work.key()]);
+            assert_eq!(Vec::from_iter(again.iter().map(Work::key)), [key]);
         }
     }
 

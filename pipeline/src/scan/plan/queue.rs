@@ -344,7 +344,8 @@ impl Queue {
         assignment.slice_end = assignment.slice_end.map(|end| end + startup);
     }
 
-    fn end(&mut self, ended: Assignment, now: Instant) {
+    /// Marks work as no longer running, without queuing anything in its place.
+    pub(crate) fn end(&mut self, ended: Assignment, now: Instant) {
         self.running.remove(&ended.position);
         self.spent = self.spent(now);
         self.busy_since = (!self.running.is_empty()).then_some(now);

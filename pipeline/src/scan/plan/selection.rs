@@ -219,9 +219,8 @@ impl Selection {
             let id = (at, position);
             request.role = self.role(id);
             self.pending.remove(&(id, Need::Pair));
-            if self.pending.remove(&(id, Need::Own)).is_some()
-                && let Err(reason) = &request.replay
-            {
+            if self.pending.remove(&(id, Need::Own)).is_some() && request.replay.is_err() {
+                let reason = request.obstacle().unwrap_or(&Reason::NotSentAgain);
                 self.pending.insert((id, Need::Own), reason.clone());
             }
         }
@@ -296,6 +295,7 @@ fn align(noted: &[String], sent: &[String]) -> Vec<Option<usize>> {
 mod tests {
     use super::*;
     use crate::scan::plan::planner::tests::{BUY, test};
+    use crate::scan::request::capture::NoReplay;
     use crate::scan::rows::shape::Vocabulary;
 
     fn select(test: &mut Test, since: Option<&str>) -> (Notes, Selection) {
@@ -357,7 +357,7 @@ mod tests {
         ];
         let mut test = test(&writes.map(|sql| ("POST", "/graphql", sql)));
         for request in &mut test.requests {
-            request.replay = Err("it hangs".to_owned().into());
+            request.replay = Err(NoReplay::Obstacle("it hangs".to_owned().into()));
         }
         let (notes, selection) = select(&mut test, None);
         let mut report = ScanReport::default();
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn a_direct_call_does_not_stand_in_for_a_changed_route_that_cannot_be_raced() {
         let mut recorded = test(&[("call", "pay", BUY), ("POST", "/pay", BUY)]);
-        recorded.requests[1].replay = Err("it hangs".to_owned().into());
+        recorded.requests[1].replay = Err(NoReplay::Obstacle("it hangs".to_owned().into()));
         for request in &mut recorded.requests {
             request.functions.insert("pay".to_owned());
         }

@@ -123,7 +123,7 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
     let replay = captured
         .replay
         .as_ref()
-        .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
+        .map_err(|reason| supervise::internal_error(&format!("{reason:?}")))?;
     // A paused test process has the recorded request in its memory. This dummy request only tells
     // it to start.
     let mut request = Request {

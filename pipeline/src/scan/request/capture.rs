@@ -92,9 +92,8 @@ pub(crate) struct Captured {
     /// Identifies the mocked time and the caches of the test. Two requests that differ in this value
     /// are never raced against each other, because production has one clock and shares its caches.
     pub(crate) clock_and_caches: String,
-    /// How to send the request again, or why that is impossible. If the plugin has merely made
-    /// no fork for the request, the reason is [`Reason::NotSentAgain`].
-    pub(crate) replay: Result<Replay, Reason>,
+    /// How to send the request again, or why that is impossible.
+    pub(crate) replay: Result<Replay, NoReplay>,
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
     pub(crate) caller: Caller,
@@ -185,13 +184,15 @@ impl Captured {
     /// Returns why the request cannot be raced. Returns `None` if it can, or if it only has to be
     /// recorded in a later run of its test.
     pub(crate) fn obstacle(&self) -> Option<&Reason> {
-        let reason = self.replay.as_ref().err();
-        reason.filter(|reason| **reason != Reason::NotSentAgain)
+        match &self.replay {
+            Err(NoReplay::Obstacle(reason)) => Some(reason),
+            Ok(_) | Err(NoReplay::NoFork) => None,
+        }
     }
 
     /// Returns whether the request could be raced if its test ran again.
     pub(crate) fn lacks_fork(&self) -> bool {
-        matches!(self.replay, Err(Reason::NotSentAgain))
+        matches!(self.replay, Err(NoReplay::NoFork))
     }
 
     pub(crate) fn fork(&self) -> Option<&Arc<PausedFork>> {
@@ -214,6 +215,15 @@ pub(crate) struct Replay {
     /// The database before the request.
     pub(crate) state: Arc<State>,
     pub(crate) handler: Handler,
+}
+
+/// Why a recorded request cannot be sent again.
+#[derive(Clone, Debug)]
+pub(crate) enum NoReplay {
+    /// The plugin has made no fork for the request, but can make one if the test runs again.
+    NoFork,
+    /// Another run of the test would not help.
+    Obstacle(Reason),
 }
 
 /// An HTTP server that handles a request.

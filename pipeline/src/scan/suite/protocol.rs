@@ -25,7 +25,9 @@ use super::diff::{Change, FileKind};
 use super::{Edits, Event, Forked, Receiver, TestRun};
 use crate::scan::options::{Protection, hash, lock};
 use crate::scan::request::caller::{Caller, Locks};
-use crate::scan::request::capture::{Captured, Handler, Origin, PausedFork, Replay, Role, Test};
+use crate::scan::request::capture::{
+    Captured, Handler, NoReplay, Origin, PausedFork, Replay, Role, Test,
+};
 use crate::scan::rows::dump;
 use crate::scan::rows::state::{Additions, Models, Source, State};
 use crate::{Dialect, sanitize};
@@ -431,8 +433,8 @@ impl Request {
             role: Role::default(),
             replay: match (obstacle, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
-                (None, None) => Err(Reason::NotSentAgain),
-                (Some(reason), _) => Err(reason),
+                (None, None) => Err(NoReplay::NoFork),
+                (Some(reason), _) => Err(NoReplay::Obstacle(reason)),
             },
         }
     }

@@ -79,6 +79,11 @@ fn identity_of(kind: &Kind) -> String {
     format!("{kind:?}")
 }
 
+/// Returns the [identity](Race::identity) of the races of a kind.
+fn key_of(kind: &Kind) -> u64 {
+    xxh3_64(identity_of(kind).as_bytes())
+}
+
 /// A request that has changed rows, and is kept so that it can race against a request of a later
 /// test.
 #[derive(Debug)]
@@ -223,6 +228,10 @@ impl Candidate {
         format!("{} {is_refused} {written:?}", self.request.endpoint())
     }
 
+    fn describe_pair(&self, second: &Candidate) -> [String; 2] {
+        [self.describe(second), second.describe(self)]
+    }
+
     /// Returns the database before this request, plus the rows of ignored tables that `other`
     /// needs, such as its login session. `swap` translates the generated values of `other`'s test
     /// into those of this request's test.
@@ -337,7 +346,7 @@ impl Pairs {
     pub(super) fn withdraw(&mut self, race: &Race) {
         if let Some(kinds) = self.planned.get_mut(&race.routes.iter().cloned().collect()) {
             kinds.retain(|kind, count| {
-                *count -= usize::from(xxh3_64(identity_of(kind).as_bytes()) == race.identity);
+                *count -= usize::from(key_of(kind) == race.identity);
                 *count > 0
             });
         }
@@ -349,16 +358,13 @@ impl Pairs {
         let mut missed = Vec::new();
         for first in self.partners(second) {
             let requests = [&first.request, &second.request];
-            let kind = (
-                [first.describe(second), second.describe(&first)],
-                Start::BeforeFirst,
-            );
+            let kind = (first.describe_pair(second), Start::BeforeFirst);
             let planned = self.planned.get(&first.routes(second));
             if requests.iter().any(|request| request.lacks_fork())
                 && !planned.is_some_and(|kinds| kinds.contains_key(&kind))
             {
                 let notes = requests.iter().filter_map(|request| request.role.note);
-                missed.push((xxh3_64(identity_of(&kind).as_bytes()), notes.collect()));
+                missed.push((key_of(&kind), notes.collect()));
             }
         }
         missed
@@ -489,7 +495,7 @@ impl Pairs {
         for (other, first, start, swap) in partners {
             let first = &*first;
             let routes = first.routes(second);
-            let mut parts = [first.describe(second), second.describe(first)];
+            let mut parts = first.describe_pair(second);
             parts.sort();
             let is_alike = |([a, b], earlier): &Kind| {
                 *earlier != Start::BeforeSecond
@@ -527,8 +533,7 @@ impl Pairs {
     /// counted.
     fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<RaceSpec> {
         let [first, second] = proposal.requests;
-        let parts = [first.describe(second), second.describe(first)];
-        let kind = (parts, proposal.start);
+        let kind = (first.describe_pair(second), proposal.start);
         let identity = identity_of(&kind);
         let kinds = self.planned.entry(first.routes(second)).or_default();
         let count = kinds.entry(kind).or_default();

@@ -19,7 +19,7 @@ use crate::Dialect;
 use crate::route::{Routes, without_tokens};
 use crate::run::HttpRequest;
 use crate::scan::options::{RecordingStage, hash};
-use crate::scan::request::capture::{Captured, Handler, Replay, Role};
+use crate::scan::request::capture::{Captured, Handler, NoReplay, Replay, Role};
 use crate::scan::rows::shape::Usage;
 use crate::scan::rows::state::{Additions, Source, State, States};
 
@@ -508,7 +508,7 @@ impl<'a> Tracker<'a> {
             redis_lock: None,
             functions: BTreeSet::new(),
             role: Role::default(),
-            replay,
+            replay: replay.map_err(NoReplay::Obstacle),
         }
     }
 }
