@@ -123,22 +123,27 @@ NO_LOCK = VIEWS, ".select_for_update()", ""
 def scan(tmp_path, real_server):
     """Returns a function that edits ``scan_since`` and scans that change.
 
-    Each edit is a file, a text and its replacement. The function returns the exit status, the
-    routes of the new findings, and the summary.
+    Each edit is a file, a text and its replacement. The edits in `base` are committed first. The
+    function returns the exit status, the routes of the new findings, and the summary.
     """
     project = shutil.copytree(Path(__file__).with_name("scan_since"), tmp_path / "project")
-    for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qm base"):
-        subprocess.run(["git", *words.split()], cwd=project, check=True)
     # This has the effect of the file that `pip install --editable` writes.
     (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.path.append('{project}/src')")
     variables = {**os.environ, "PYTHONPATH": python_path_with(tmp_path)}
     report = tmp_path / "report.json"
 
-    def run(*changes, runner=PYTEST, options=()):
+    def edit(changes):
         for file, old, new in changes:
             text = (project / file).read_text()
             assert old in text
             (project / file).write_text(text.replace(old, new, 1))
+
+    def run(*changes, base=(), runner=PYTEST, options=()):
+        if not (project / ".git").exists():
+            edit(base)
+            for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qma"):
+                subprocess.run(["git", *words.split()], cwd=project, check=True)
+        edit(changes)
         command = [sys.executable, *runner, SUITE, "--rowlock-since=main", "--rowlock-on=postgres"]
         command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
         status = subprocess.run(command, cwd=project, env=variables).returncode
@@ -171,6 +176,32 @@ def test_a_request_that_remembers_its_read_is_raced_from_a_second_run(scan, capf
     )
     assert (status, routes) == (1, ["POST /withdraw"])
     assert reruns(capfd) == ["1 test again", "1 test on the base commit"]
+
+
+@pytest.mark.long
+def test_a_request_that_uses_up_an_answer_of_a_mock_is_raced_from_a_second_run(scan, capfd):
+    provider = "from unittest import mock\nos.fee = mock.Mock(side_effect=[10, 0])\n"
+    base = [(VIEWS, "- 10", "- __import__('os').fee()"), (SUITE, "class ", provider + "class ")]
+    assert scan(NO_LOCK, base=base)[:2] == (1, ["POST /withdraw"])
+    assert reruns(capfd) == ["1 test again", "1 test on the base commit"]
+
+
+# A second branch of `join`, whose race leaves a surplus member too.
+GUEST = """def admit_guest():
+    if Member.objects.count() < 1:
+        Member.objects.create(name=__import__("uuid").uuid4())
+    return HttpResponse()
+def join(request):
+    if request.GET:
+        return admit_guest()"""
+
+
+@pytest.mark.long
+def test_the_old_race_of_another_branch_does_not_excuse_a_removed_constraint(scan):
+    base = [(VIEWS, "def join(request):", GUEST), (SUITE, '"/visit"', '"/join?guest"')]
+    changes = [(VIEWS, "< 1", "<= 0"), ("src/bank/models.py", "unique=True", "")]
+    status, routes, summary = scan(*changes, base=base)
+    assert (status, routes, len(summary["since"]["old"])) == (1, ["POST /join"], 1)
 
 
 def test_a_change_of_tests_and_comments_is_not_even_noted(scan):

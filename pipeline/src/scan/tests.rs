@@ -341,3 +341,23 @@ fn a_renamed_route_is_recognized_by_its_test_or_by_its_writes() {
         assert_eq!(base.get((0, 0)).endpoint, expected);
     }
 }
+
+#[test]
+fn a_failure_in_the_search_for_fixes_is_only_a_note() {
+    let options = &ScanOptions::default();
+    let raced = workers::run(
+        options,
+        None,
+        &(),
+        &Protection::of_services(options),
+        |scan| {
+            scan.unless_failed::<()>(Err(Failure::Environment("the disk is full".to_owned())));
+            scan.try_fixes(&[]);
+            scan.results(&Notes::default(), &Default::default())
+        },
+    );
+    assert_eq!(
+        raced.unwrap().report.notes,
+        ["No fixes were tried: the disk is full"]
+    );
+}

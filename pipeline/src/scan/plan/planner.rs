@@ -809,4 +809,24 @@ pub(crate) mod tests {
             assert_eq!(specs.filter_map(|spec| spec.later_rows).count(), expected);
         }
     }
+
+    #[test]
+    fn each_withdrawn_pair_of_one_route_asks_for_its_own_test() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut specs = Vec::new();
+        for at in [0, 1] {
+            let mut test = test(&[("POST", "/transfer", BUY); 2]);
+            test.requests[0].role.note = Some((at, 0));
+            specs.extend(planner.plan(test));
+        }
+        for pair in specs.into_iter().filter(RaceSpec::is_pair) {
+            planner.withdraw(Work::Race(pair));
+        }
+        let missed = planner.take_missed().into_iter();
+        assert_eq!(
+            BTreeSet::from_iter(missed.map(|((test, _), _)| test)),
+            [0, 1].into()
+        );
+    }
 }

@@ -388,4 +388,16 @@ mod tests {
         let changed = selection.changed_routes(&notes);
         assert_eq!(Vec::from_iter(changed), ["POST /pay"]);
     }
+
+    #[test]
+    fn a_missing_partner_does_not_mark_the_race_against_a_copy_as_skipped() {
+        for (need, skipped) in [(Need::Pair, 0), (Need::Own, 1)] {
+            let (notes, mut selection) = select(&mut test(&[("POST", "/pay", BUY)]), None);
+            selection.want_again(&notes, (0, 0), need);
+            let mut report = ScanReport::default();
+            selection.complete(&notes, None, &ScanOptions::default(), &mut report);
+            assert_eq!(report.races.len(), skipped);
+            assert_eq!(report.unreached_tests, Some((1, Reason::NotSentAgain)));
+        }
+    }
 }

@@ -571,4 +571,14 @@ mod tests {
         );
         assert_eq!(ages(Evidence::default(), &head, deadlock), [Age::Old]);
     }
+
+    #[test]
+    fn a_race_is_old_although_the_base_has_run_only_the_callers_that_hold_a_lock() {
+        let mut locked = race("a lost n");
+        locked.occurrences[0].absent_lock = Some(AbsentLock::OfCallers("a".to_owned()));
+        assert_eq!(
+            ages(Evidence::default(), &[race("a lost n")], locked),
+            [Age::Old]
+        );
+    }
 }

@@ -414,3 +414,13 @@ fn starting_the_servers_takes_nothing_from_the_budget_or_from_a_time_slice() {
     }
     assert_eq!(queue.budget_left(now + MINUTE), BUDGET);
 }
+
+#[test]
+fn only_the_copies_of_a_waiting_test_may_exceed_the_share_of_the_finished_tests() {
+    let now = Instant::now();
+    let mut queue = early_queue(BUDGET, "a");
+    queue.spent = 3 * MINUTE;
+    add(&mut queue, "pair b", true);
+    assert_eq!(name(&queue.start(now).unwrap().0), "b");
+    assert!(queue.start(now).is_none());
+}
