@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import types
@@ -291,3 +292,32 @@ def test_a_new_finding_gets_a_fix_and_the_report_of_pytest_has_all_tests(scan, t
     finding = json.loads((tmp_path / "report.json").read_text().splitlines()[0])
     assert finding["fixes"]["found"][0]["clause"] == "FOR UPDATE"
     assert 'tests="6"' in (tmp_path / "junit.xml").read_text()
+
+
+# A service that counts its calls, and a last test that expects only the call of `test_withdraw`.
+SERVICE = """
+import socketserver, threading
+calls = []
+def count(connection, *_):
+    calls.append(1)
+    connection.send(b"1")
+socketserver.TCPServer.allow_reuse_address = True
+server = socketserver.TCPServer(("127.0.0.1", {}), count)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+class Tests"""
+CALL = "__import__('socket').create_connection(('127.0.0.1', {})).recv(1)\n    with transaction"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("option, is_disturbed", [("trust", False), ("allow", True)])
+def test_races_spare_a_trusted_service_until_the_last_test(scan, capfd, option, is_disturbed):
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    status, _, summary = scan(
+        (SUITE, "class Tests", SERVICE.format(port)),
+        (SUITE, "def test_a_page", "def test_z(self): assert len(calls) == 1\n    def test_a_page"),
+        (VIEWS, "with transaction", CALL.format(port)),
+        options=[f"--rowlock-{option}-service=127.0.0.1:{port}"],
+    )
+    assert (status, summary["distinct_raced"], reruns(capfd)) == (int(is_disturbed), 1, [])
+    assert ("test_z failed after the tests had paused" in json.dumps(summary)) == is_disturbed

@@ -5,7 +5,7 @@
 //! fork.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use rowlock_model::redact;
 use rowlock_reports::layout::pluralize;
@@ -61,17 +61,30 @@ impl Scanner<'_> {
             options, observer, ..
         } = *self;
         let states = run.version.states;
-        let has_services =
-            !options.services.allowed.is_empty() || !options.services.trusted.is_empty();
-        let may_reset_services = has_services && self.suite.has_named_tests();
+        let has_named_tests = self.suite.has_named_tests();
+        let is_users_run = has_named_tests && run.tests.is_none() && run.version.base.is_none();
+        let has_trusted = !options.services.trusted.is_empty();
+        // A race could fail the user's next test, for example by using up a rate limit in Redis.
+        let is_deferring = is_users_run && has_trusted;
+        // A teardown may reset or stop a service. The check of a late fork notices if a request then
+        // sends other SQL, which is all that matters unless the calls of the service are compared.
+        let needs_services = has_named_tests
+            && (!options.services.allowed.is_empty() || (has_trusted && !is_deferring));
+        let disturbed = OnceLock::new();
         let shared = Mutex::new((Notes::default(), choose));
         let add = |mut test: Test| {
             let known = states.vocabulary();
             for request in &mut test.requests {
                 request.hide_secrets(&redact::known());
+                if is_deferring {
+                    request.mark_as_late();
+                }
                 states.log().add_request(&request.statements, known.dialect);
             }
-            test.waits |= may_reset_services;
+            test.waits |= needs_services;
+            if is_users_run && test.has_failed && scan.has_run_work() {
+                disturbed.get_or_init(|| note_on_failure(&test.origin.name));
+            }
             {
                 let (notes, choose) = &mut *lock(&shared);
                 notes.add(&mut test, &known, options);
@@ -79,7 +92,7 @@ impl Scanner<'_> {
             }
             scan.add(test, &known);
         };
-        scan.begin_tests();
+        scan.begin_tests(is_deferring);
         let remarks = self.suite.run(run, &|event| match event {
             Event::Test(test) => add(test),
             Event::LastTest => {
@@ -88,7 +101,8 @@ impl Scanner<'_> {
                 observer.own_terminal(false);
             }
         });
-        let remarks = scan.unless_failed(remarks).unwrap_or_default();
+        let mut remarks = scan.unless_failed(remarks).unwrap_or_default();
+        remarks.notes.extend(disturbed.into_inner());
         observer.own_terminal(true);
         scan.drain();
         (std::mem::take(&mut lock(&shared).0), remarks)
@@ -208,6 +222,15 @@ impl Scanner<'_> {
             }
         })
     }
+}
+
+/// Returns the note for the first test that has failed after some races have run.
+fn note_on_failure(test: &str) -> String {
+    format!(
+        "{test} failed after the tests had paused for races. If it passes without the scan, a token \
+         from a shared fixture may have expired during the pause, or a race may have changed a \
+         service. Create that token or reset that service for each test."
+    )
 }
 
 impl Rerun<'_> {

@@ -1,5 +1,6 @@
 //! Runs the work of the [queue](super::plan::queue) on several threads.
 
+use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use rowlock_reports::scan::{Race, RaceReport, Reason};
 use super::options::{Protection, ScanObserver, ScanOptions, lock};
 use super::plan::notes::Notes;
 use super::plan::planner::Planner;
-use super::plan::queue::{Assignment, Queue};
+use super::plan::queue::{Assignment, Position, Queue};
 use super::plan::selection::Selection;
 use super::race::racer::Racer;
 use super::race::results::{Raced, Results};
@@ -89,9 +90,17 @@ impl Scan<'_> {
         (queue.budget_left(Instant::now()) == Some(Duration::ZERO)).then_some(Reason::OutOfTime)
     }
 
-    /// Makes new work wait for the tests again, until [`drain`](Self::drain) is called.
-    pub(super) fn begin_tests(&self) {
-        lock(&self.queue).is_draining = false;
+    /// Makes new work wait for the tests again, until [`drain`](Self::drain) is called. See
+    /// [`Queue::is_deferring`] for the argument.
+    pub(super) fn begin_tests(&self, is_deferring: bool) {
+        let mut queue = lock(&self.queue);
+        queue.is_draining = false;
+        queue.is_deferring = is_deferring;
+    }
+
+    /// Returns whether any race or probe has run.
+    pub(super) fn has_run_work(&self) -> bool {
+        lock(&self.queue).has_run_work()
     }
 
     /// Plans the races of a test, and returns when the test may go on. `latest` has the table and
@@ -103,12 +112,21 @@ impl Scan<'_> {
         let forks = lock(&self.queue).count_test(&test);
         let work = lock(&self.planner).add(test, latest);
         let added = self.update(|queue| queue.add(work, forks, waits));
-        self.wait_while(|queue| queue.blocks_test(&added, Instant::now()))
-            .release_test(
-                &added,
-                || lock(&self.planner).pairs.release_fork(),
-                |at, work| lock(&self.results).cancel(at, work, Reason::OutOfTime),
-            );
+        self.pause_test(&added);
+    }
+
+    /// Returns when the test whose work has the positions `added` may go on.
+    fn pause_test(&self, added: &Range<Position>) {
+        let mut queue = self.wait_while(|queue| queue.blocks_test(added, Instant::now()));
+        let is_deferring = queue.is_deferring;
+        let cancel = |at, work| {
+            if is_deferring {
+                lock(&self.planner).withdraw(work);
+            } else {
+                lock(&self.results).cancel(at, work, Reason::OutOfTime);
+            }
+        };
+        queue.release_test(added, || lock(&self.planner).pairs.release_fork(), cancel);
         self.changed.notify_all();
     }
 

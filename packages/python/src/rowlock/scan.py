@@ -87,9 +87,10 @@ def _record_tests(
         number = same.index(id(test)) + 1
         return f"{test.id()} #{number}" if number > 1 else str(test.id())
 
-    def describe(test: Any) -> dict[str, object]:
+    def describe(test: Any, has_failed: bool) -> dict[str, object]:
         file = None if resets_database(type(test)) else type(test).__module__
-        return {"position": next(positions), "total": len(names), "shared_file": file, **origin}
+        place = {"position": next(positions), "total": len(names), "shared_file": file}
+        return {**place, **origin, "has_failed": has_failed}
 
     @functools.wraps(run_suite)
     def select_and_run(suite: Any, result: Any, *arguments: Any, **keywords: Any) -> Any:
@@ -124,19 +125,20 @@ def _record_tests(
         is_nested = any(isinstance(each, unittest.TestCase) for each in running)
         if result is None or is_nested or os.getpid() != pid:
             return run(test, result)
-        before, has_passed = None, False
+        before, has_passed, has_failed = (0, 0), False, False
         with guard:
             recording.begin_test(name_of(test), getattr(test, test._testMethodName, None))
-            before = _count_failures(result)
+            before = _count_outcomes(result)
         try:
             with entering(test), tracing.watching():
                 outcome = run(test, result)
             with guard:
-                has_passed = _count_failures(result) == before
+                after = _count_outcomes(result)
+                has_passed, has_failed = after == before, after[0] > before[0]
             return outcome
         finally:
             with guard:
-                recording.end_test(has_passed, lambda: describe(test))
+                recording.end_test(has_passed, lambda: describe(test, has_failed))
                 if recording.is_over:
                     result.stop()
                 elif names[-1:] == [name_of(test)]:
@@ -153,9 +155,13 @@ def _flatten(suite: Any) -> Iterator[Any]:
         yield from _flatten(each) if isinstance(each, unittest.BaseTestSuite) else [each]
 
 
-def _count_failures(result: object) -> int:
-    kinds = ("errors", "failures", "skipped", "expectedFailures", "unexpectedSuccesses")
-    return sum(len(getattr(result, kind, ())) for kind in kinds)
+def _count_outcomes(result: object) -> tuple[int, int]:
+    """Returns the number of failed tests, and that of the other tests which have not passed."""
+
+    def count(*kinds: str) -> int:
+        return sum(len(getattr(result, kind, ())) for kind in kinds)
+
+    return count("errors", "failures"), count("skipped", "expectedFailures", "unexpectedSuccesses")
 
 
 def _run(words: list[str]) -> int:

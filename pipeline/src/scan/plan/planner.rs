@@ -302,8 +302,8 @@ impl<'a> Planner<'a> {
         work
     }
 
-    /// Takes back work for which a late fork has turned out to be unusable, so that it is planned
-    /// anew when its tests run again.
+    /// Takes back work that cannot run from its present forks, so that it is planned anew
+    /// when its tests run again.
     pub(crate) fn withdraw(&mut self, work: Work) {
         self.planned.remove(&work.key());
         let spec = work.spec();
@@ -373,6 +373,7 @@ pub(crate) mod tests {
             origin: Origin::default(),
             position: 0,
             has_passed: true,
+            has_failed: false,
             total: 1,
             shared_file: None,
             waits: false,

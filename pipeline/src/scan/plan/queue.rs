@@ -2,7 +2,8 @@
 //! search for further races of a request, at a limit such as a quota or with other values.
 //!
 //! Work waits until the last test has ended, so that the most useful races run first. It runs
-//! earlier only if its test [waits](Test::waits) for it, or if there are too many forks.
+//! earlier only if its test [waits](Test::waits) for it, or if there are too many forks. Work that
+//! could disturb the user's tests never runs earlier; see [`Queue::is_deferring`].
 //!
 //! The queue is plain data, and never reads the clock. Its threads are in
 //! [`workers`](crate::scan::workers).
@@ -137,6 +138,9 @@ pub(crate) struct Queue {
     tests_left: usize,
     /// Whether the last test of the current run has ended, so that all work may start.
     pub(crate) is_draining: bool,
+    /// Whether no work may start before the last test, because it could change a service that later
+    /// tests use. Work that cannot wait that long is given up, and its test has to run again.
+    pub(crate) is_deferring: bool,
     /// Whether all work has ended and none will be added, so that the workers can exit.
     pub(crate) is_closed: bool,
     /// The first error that has ended the scan.
@@ -233,31 +237,37 @@ impl Queue {
         self.waiting.keys().copied().filter(move |(priority, at)| {
             let is_awaited = self.awaited.iter().any(|range| range.contains(at));
             let is_copy = matches!(priority, Priority::Copy(_));
-            self.is_draining || (is_awaited && (has_time || is_copy)) || (is_crowded && has_time)
+            let is_urgent = (is_awaited && (has_time || is_copy)) || (is_crowded && has_time);
+            self.is_draining || (is_urgent && !self.is_deferring)
         })
     }
 
     /// Returns whether the test whose work has the positions `added` must still wait, either for that
-    /// work or for a fork to become free.
+    /// work or for a fork to become free. It also waits for all running work, which would otherwise
+    /// compete with the next test.
     pub(crate) fn blocks_test(&self, added: &Range<Position>, now: Instant) -> bool {
         let is_crowded = self.is_crowded();
         let waits = self.awaited.contains(added);
-        let ready = self.ready(now).map(|(_, at)| at);
-        ready
-            .chain(self.running.iter().copied())
-            .any(|at| is_crowded || (waits && added.contains(&at)))
+        let mut ready = self.ready(now);
+        !self.running.is_empty()
+            || ready.any(|(_, at)| is_crowded || (waits && added.contains(&at)))
     }
 
     /// Notes that the test whose work has the positions `added` continues. If there are too many
     /// forks although no work can run, it frees the least useful: first those that were kept for
     /// fixes, then those that `release_kept` gives up, and then those of the last waiting work, which
-    /// it passes to `cancel`.
+    /// it passes to `cancel`. While the queue [defers](Self::is_deferring) its work, `cancel` also gets
+    /// the work for which the test would have waited.
     pub(crate) fn release_test(
         &mut self,
         added: &Range<Position>,
         mut release_kept: impl FnMut() -> bool,
         mut cancel: impl FnMut(Position, Work),
     ) {
+        if self.is_deferring && self.awaited.contains(added) {
+            let keys = self.waiting.keys().filter(|(_, at)| added.contains(at));
+            self.remove(keys.copied().collect(), &mut cancel);
+        }
         self.awaited.retain(|range| range != added);
         while self.is_crowded() {
             if self.unfixed.pop_last().is_none() && !release_kept() {
@@ -265,11 +275,15 @@ impl Queue {
                 if keys.is_empty() {
                     return;
                 }
-                for key in keys {
-                    if let Some(work) = self.waiting.remove(&key) {
-                        cancel(key.1, work);
-                    }
-                }
+                self.remove(keys, &mut cancel);
+            }
+        }
+    }
+
+    fn remove(&mut self, keys: Vec<(Priority, Position)>, mut cancel: impl FnMut(Position, Work)) {
+        for key in keys {
+            if let Some(work) = self.waiting.remove(&key) {
+                cancel(key.1, work);
             }
         }
     }
@@ -293,6 +307,11 @@ impl Queue {
     /// Returns whether no work is waiting or running.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.running.is_empty()
+    }
+
+    /// Returns whether any race or probe has run.
+    pub(crate) fn has_run_work(&self) -> bool {
+        self.finished > 0
     }
 
     fn spent(&self, now: Instant) -> Duration {

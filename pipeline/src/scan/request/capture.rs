@@ -32,6 +32,8 @@ pub(crate) struct Test {
     /// kept only when the tests run on the base commit of a pull request, where new tests often
     /// fail.
     pub(crate) has_passed: bool,
+    /// Whether the test has failed. A skipped test has neither passed nor failed.
+    pub(crate) has_failed: bool,
     /// Whether the races of the test should end before its teardown, which may remove files or
     /// reset a service that they need.
     pub(crate) waits: bool,
@@ -202,6 +204,18 @@ impl Captured {
         }
     }
 
+    /// Marks the fork of a request as [late](PausedFork::is_late). No race may have that fork yet.
+    pub(crate) fn mark_as_late(&mut self) {
+        if let Ok(Replay {
+            handler: Handler::Fork(fork),
+            ..
+        }) = &mut self.replay
+            && let Some(fork) = Arc::get_mut(fork)
+        {
+            fork.is_late = true;
+        }
+    }
+
     /// Puts a placeholder in place of each segment of the route that contains a secret.
     pub(crate) fn hide_secrets(&mut self, secrets: &Secrets) {
         self.route = crate::route::without_secrets(&self.route, secrets);
@@ -241,7 +255,8 @@ pub(crate) enum Handler {
 #[derive(Debug, Default)]
 pub(crate) struct PausedFork {
     pub(crate) socket: PathBuf,
-    /// Whether the process was forked after the request, and so may remember it.
+    /// Whether a replay may see state from after the request, and so must be compared with the test.
+    /// Either the process was forked after the request, or later tests may change a trusted service.
     pub(crate) is_late: bool,
     /// For a late fork, the statements of the request when it was sent again alone. They are `None`
     /// if the request has then not got the status that it got in its test.

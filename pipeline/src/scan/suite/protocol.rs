@@ -125,6 +125,8 @@ enum Message {
         /// See [`Test::shared_file`].
         shared_file: Option<String>,
         has_passed: bool,
+        #[serde(default)]
+        has_failed: bool,
         requests: Vec<Request>,
         /// Remarks for the summary.
         #[serde(default)]
@@ -325,6 +327,7 @@ impl Client {
                     shared_file,
                     position,
                     has_passed,
+                    has_failed,
                     requests,
                     notes,
                 } => {
@@ -340,6 +343,7 @@ impl Client {
                         },
                         position,
                         has_passed,
+                        has_failed,
                         total,
                         shared_file,
                         waits,

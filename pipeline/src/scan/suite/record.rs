@@ -194,6 +194,7 @@ fn tests_of(recording: &Recording, command: &str) -> Vec<Test> {
             origin,
             position,
             has_passed: true,
+            has_failed: false,
             total: recording.tests.len(),
             shared_file: None,
             waits: false,

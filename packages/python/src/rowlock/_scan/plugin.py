@@ -162,7 +162,7 @@ class _RecordingHooks:
         self, config: pytest.Config, repeated: Sequence[str], recording: Recording
     ) -> None:
         self._config, self._repeated, self._recording = config, repeated, recording
-        self._is_passing = False
+        self._is_passing = self._has_failed = False
         # By the node ID of each test: its position in this run, and its ID in the scan's first run
         # of the tests, which may differ.
         self._positions: dict[str, int] = {}
@@ -181,7 +181,7 @@ class _RecordingHooks:
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, Any, None]:
-        self._is_passing = True
+        self._is_passing, self._has_failed = True, False
         with guard:
             name = self._names.get(item.nodeid, item.nodeid)
             self._recording.begin_test(name, getattr(item, "function", None))
@@ -202,6 +202,7 @@ class _RecordingHooks:
         with guard:
             is_skipped_subtest = report.skipped and hasattr(report, "context")
             self._is_passing &= report.passed or is_skipped_subtest
+            self._has_failed |= report.failed
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_teardown(
@@ -231,6 +232,7 @@ class _RecordingHooks:
             "command": shlex.join(["pytest", selector, *self._repeated]),
             "arguments": self._repeated,
             "selector": selector,
+            "has_failed": self._has_failed,
             "position": self._positions.get(item.nodeid, 0),
             "total": len(self._positions),
             "shared_file": None if is_isolated else file,

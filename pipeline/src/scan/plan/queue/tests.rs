@@ -424,3 +424,29 @@ fn only_the_copies_of_a_waiting_test_may_exceed_the_share_of_the_finished_tests(
     assert_eq!(name(&queue.start(now).unwrap().0), "b");
     assert!(queue.start(now).is_none());
 }
+
+#[test]
+fn a_test_does_not_go_on_beside_a_running_race() {
+    let now = Instant::now();
+    let mut queue = early_queue(None, &"a ".repeat(FORKS_MAX));
+    let added = add(&mut queue, "a", false);
+    let [first, second] = [now; 2].map(|now| queue.start(now).unwrap());
+    for (work, assignment) in [first, second] {
+        assert!(queue.blocks_test(&added, now));
+        drop(work);
+        queue.end(assignment, now);
+    }
+    assert!(!queue.blocks_test(&added, now));
+}
+
+#[test]
+fn deferred_work_is_given_up_if_it_cannot_wait_for_the_last_test() {
+    let now = Instant::now();
+    let mut queue = early_queue(None, &("a ".repeat(FORKS_MAX) + "pair"));
+    queue.is_deferring = true;
+    let added = add(&mut queue, "upload", true);
+    assert!(!queue.blocks_test(&added, now) && queue.start(now).is_none());
+    let mut dropped = Vec::new();
+    queue.release_test(&added, || false, |_, work| dropped.push(name(&work)));
+    assert_eq!(dropped, ["upload", "pair"]);
+}
