@@ -321,3 +321,13 @@ def test_races_spare_a_trusted_service_until_the_last_test(scan, capfd, option, 
     )
     assert (status, summary["distinct_raced"], reruns(capfd)) == (int(is_disturbed), 1, [])
     assert ("test_z failed after the tests had paused" in json.dumps(summary)) == is_disturbed
+
+
+@pytest.mark.long
+def test_a_request_that_finds_no_room_for_its_fork_is_raced_from_a_second_run(scan, capfd):
+    status, _, summary = scan(
+        (SUITE, "class ", "from rowlock._scan import paused\npaused.PAUSED_MAX = 1\nclass "),
+        (VIEWS, "- 10", "- 20"),
+        (VIEWS, '"ada"', '"bob"'),
+    )
+    assert (status, summary["distinct_raced"], reruns(capfd)) == (0, 2, ["1 test again"])

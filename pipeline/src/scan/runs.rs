@@ -95,6 +95,7 @@ impl Scanner<'_> {
         scan.begin_tests(is_deferring);
         let remarks = self.suite.run(run, &|event| match event {
             Event::Test(test) => add(test),
+            Event::Crowded => scan.free_fork(),
             Event::LastTest => {
                 observer.own_terminal(true);
                 scan.drain();

@@ -115,6 +115,12 @@ impl Scan<'_> {
         self.pause_test(&added);
     }
 
+    /// Frees a fork of an earlier test, if there is one, so that the running test can make another.
+    pub(super) fn free_fork(&self) {
+        self.update(Queue::reserve_fork);
+        self.pause_test(&Range::default());
+    }
+
     /// Returns when the test whose work has the positions `added` may go on.
     fn pause_test(&self, added: &Range<Position>) {
         let mut queue = self.wait_while(|queue| queue.blocks_test(added, Instant::now()));

@@ -109,6 +109,8 @@ pub(crate) struct Queue {
     /// The positions of the work for which some test is waiting.
     awaited: Vec<Range<Position>>,
     forks: Vec<Weak<PausedFork>>,
+    /// The number of forks below [`FORKS_MAX`] that must be free for the running test.
+    reserved: usize,
     /// Whether this is the scan of a pull request. Such a scan does not pass once any race has run
     /// out of time, so it neither rations its budget nor begins with brief searches.
     is_pull_request: bool,
@@ -212,13 +214,21 @@ impl Queue {
         self.waiting.keys().filter(|key| is_counted(key.0)).count()
     }
 
-    /// Returns whether more than [`FORKS_MAX`] forks are alive.
-    pub(crate) fn is_crowded(&self) -> bool {
+    fn live_forks(&self) -> usize {
         self.forks
             .iter()
             .filter(|fork| fork.strong_count() > 0)
             .count()
-            > FORKS_MAX
+    }
+
+    /// Returns whether the tests that have ended hold too many forks.
+    fn is_crowded(&self) -> bool {
+        self.live_forks() + self.reserved > FORKS_MAX
+    }
+
+    /// Requires one more fork to be freed before the running test is [released](Self::release_test).
+    pub(crate) fn reserve_fork(&mut self) {
+        self.reserved = FORKS_MAX.saturating_sub(self.live_forks().saturating_sub(1));
     }
 
     /// Returns the waiting entries that may start now, the most useful first.
@@ -273,11 +283,12 @@ impl Queue {
             if self.unfixed.pop_last().is_none() && !release_kept() {
                 let keys = self.work_of_last_fork();
                 if keys.is_empty() {
-                    return;
+                    break;
                 }
                 self.remove(keys, &mut cancel);
             }
         }
+        self.reserved = 0;
     }
 
     fn remove(&mut self, keys: Vec<(Priority, Position)>, mut cancel: impl FnMut(Position, Work)) {

@@ -13,8 +13,9 @@ use super::caller::{Caller, Locks};
 use crate::scan::rows::shape::{Usage, Vocabulary};
 use crate::scan::rows::state::State;
 
-/// The maximum number of paused test processes at the start of a test. With those of that test and
-/// of the running races, a scan then usually has at most 100. Each needs tens of megabytes.
+/// The maximum number of paused test processes at the start of a test. Each needs tens of
+/// megabytes. The plugin lets the running tests add forks until there are 100; see `has_room` in
+/// `_scan/paused.py`.
 pub(crate) const FORKS_MAX: usize = 80;
 
 /// The requests that one test has sent, one after another.
@@ -279,5 +280,7 @@ impl Drop for PausedFork {
         let _connections = [(); 3].map(|()| UnixStream::connect(&self.socket));
         // An error can be ignored, because the test process also stops its forks when it ends.
         let _ = std::fs::remove_file(&self.socket);
+        // The plugin lists this directory before each fork, so files must not pile up in it.
+        let _ = std::fs::remove_file(self.socket.with_extension("hints"));
     }
 }

@@ -46,6 +46,8 @@ pub(super) enum Forked<'a> {
 pub(super) enum Event {
     /// A test has sent these requests.
     Test(Test),
+    /// A test that is running again needs a fork, but the maximum number exists already.
+    Crowded,
     /// A process has run its last test. The races should run now, because they may need the fixtures
     /// of the suite, such as a directory for uploads.
     LastTest,

@@ -132,6 +132,8 @@ enum Message {
         #[serde(default)]
         notes: Vec<String>,
     },
+    /// See [`Event::Crowded`]. The reply may wait for races.
+    Crowded,
     /// Sent before the teardown of the last test of a process. The reply waits for all races.
     Last,
     /// Asks for a version of each line that is safe to print.
@@ -351,6 +353,7 @@ impl Client {
                     };
                     self.deliver(host, Event::Test(test))?;
                 }
+                Message::Crowded => self.deliver(host, Event::Crowded)?,
                 Message::Last => self.deliver(host, Event::LastTest)?,
                 Message::Sanitize { lines } => {
                     let lines = lines.iter().map(|line| sanitize::text(line, false));

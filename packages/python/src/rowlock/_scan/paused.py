@@ -28,6 +28,7 @@ import itertools
 import json
 import os
 import pickle
+import posix
 import random
 import re
 import select
@@ -54,6 +55,11 @@ from rowlock._sqlalchemy import instances
 # Every fork holds a shared lock on the file with this name, so that the end of a scan can wait
 # until all of them have exited.
 ALIVE = "alive"
+
+# The most paused forks of all test processes together. Between two tests, `rowlock` keeps only 80.
+PAUSED_MAX = 100
+# The name of a paused fork's socket: the ID of the test process, and a serial number.
+_SOCKET_NAME = re.compile(r"\d+-\d+")
 
 # How often an idle fork checks whether the scan has died. A fork that is no longer needed is woken.
 _CHECK_SECONDS = 2
@@ -163,6 +169,12 @@ def report(event: str) -> None:
     """Tells ``rowlock`` about a side effect of the replayed request, such as "mail sent"."""
     with unmocked():
         _report.report(event)
+
+
+def has_room(client: Client) -> bool:
+    """Returns whether the scan has fewer than `PAUSED_MAX` paused forks."""
+    names = posix.listdir(client.directory)
+    return sum(1 for name in names if _SOCKET_NAME.fullmatch(name)) < PAUSED_MAX
 
 
 def reap() -> None:

@@ -536,6 +536,17 @@ class Request:
                 "test",
                 "split the test",
             )
+        if not paused.has_room(client):
+            # A wait in the middle of the user's test could exceed its time limit. If a race needs
+            # this fork, the test runs again, and can then wait.
+            if client.greeting()["tests"] is None:
+                return
+            client.send({"type": "crowded"})
+            if not paused.has_room(client):
+                raise Skip(
+                    f"a scan keeps only {paused.PAUSED_MAX} copies of the test process",
+                    "split the test",
+                )
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints

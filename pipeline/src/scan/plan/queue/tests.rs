@@ -450,3 +450,18 @@ fn deferred_work_is_given_up_if_it_cannot_wait_for_the_last_test() {
     queue.release_test(&added, || false, |_, work| dropped.push(name(&work)));
     assert_eq!(dropped, ["upload", "pair"]);
 }
+
+#[test]
+fn a_running_test_can_have_one_more_fork_freed() {
+    let now = Instant::now();
+    let mut queue = early_queue(None, "a b");
+    queue.reserve_fork();
+    let nothing = Range::default();
+    assert!(queue.blocks_test(&nothing, now));
+    let assignment = queue.start(now).unwrap().1;
+    queue.end(assignment, now);
+    assert!(!queue.blocks_test(&nothing, now));
+    queue.release_test(&nothing, || false, |_, _| unreachable!());
+    add(&mut queue, "c", false);
+    assert!(queue.start(now).is_none());
+}
