@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import contextlib
 import datetime
 import re
 import shutil
@@ -412,3 +413,12 @@ def test_a_mock_is_named_after_what_it_replaces_or_its_variable():
         assert mocks._name(method, None) == "environ.copy"
     with mock.patch.object(asyncio.Queue, "put", handler):
         assert mocks._name(handler, None) == "Queue.put"
+
+
+def test_a_call_may_begin_at_a_decorator_but_not_at_the_creation_of_a_context_manager():
+    @contextlib.contextmanager
+    def locked():
+        yield
+
+    assert not calls.may_begin(locked.__code__)
+    assert calls.may_begin(locked()(print).__code__)

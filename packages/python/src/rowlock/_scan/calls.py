@@ -47,6 +47,11 @@ _BARRIERS = tuple(
     """_pytest.fixtures django.db.backends django.test.client django.test.testcases
     sqlalchemy""".split()
 )
+# Parts of the paths of the files for which `_is_plumbing` is true.
+_PLUMBING = tuple(
+    """/django/db/ /django/test/testcases.py /django/utils/asyncio.py /django/utils/deconstruct.py
+    /django/utils/functional.py""".split()
+)
 # The name of a local variable that is put into the frame of a library function once that function
 # has written or locked rows. `Test.library_call` has the ID of that frame.
 _HAS_WRITTEN = "_rowlock_has_written"
@@ -228,8 +233,7 @@ def may_begin(code: CodeType) -> bool:
         return False
     if (source := sources.of_file(code.co_filename)) is not Source.LIBRARY:
         return source is Source.APPLICATION
-    # The wrappers in Django's ORM run for every query, and never decorate application code.
-    return _is_wrapper(code) and "/django/db/" not in code.co_filename
+    return _is_wrapper(code) and not _is_plumbing(code.co_filename, code.co_name)
 
 
 def begin(start: FrameType) -> bool:
@@ -442,6 +446,19 @@ def _is_wrapper(code: CodeType) -> bool:
     The wrappers that decorators and Django's ``as_view`` return have that form.
     """
     return bool(code.co_flags & inspect.CO_VARARGS and set(code.co_freevars) - {"__class__"})
+
+
+@functools.cache
+def _is_plumbing(file: str, name: str) -> bool:
+    """Returns whether a library's wrapper is one with which a call never has to begin.
+
+    Such wrappers run for every query or lazy value, so watching them is expensive. They add no
+    transaction or lock, so a call that passes through one can begin at the function inside.
+    """
+    # `helper` only creates a context manager. The decorator of `contextlib` is another function.
+    return any(part in file for part in _PLUMBING) or (
+        name == "helper" and file.endswith("/contextlib.py")
+    )
 
 
 def _function(start: FrameType) -> FunctionType:

@@ -131,15 +131,19 @@ def track_generators() -> None:
 
 
 @contextlib.contextmanager
-def unmocked() -> Iterator[_Mocks]:
+def unmocked(*owners: object) -> Iterator[_Mocks]:
     """Restores the attributes that `remember_originals` has saved, until the block ends.
 
     This lets the scan use modules such as `os` and `json` while a test has mocked parts of them. It
     yields the mocks that it has removed, each as its owner, the attribute's name and the mock.
+
+    Looking for mocks takes longer than many queries. A block that runs for every request should
+    therefore name the modules that it uses as `owners`, so that only those are restored.
     """
     mocks = [
         (owner, name, original)
         for owner, originals in _originals
+        if not owners or owner in owners
         for current in [vars(owner)]
         # This runs several times for each request, and most modules have no mock.
         if not all(map(is_, current.values(), originals.values()))
@@ -201,6 +205,8 @@ class PausedFork:
     ) -> None:
         self._client, self._prepare, self._replay = client, prepare, replay
         self._is_warm = False
+        # After the fork, touching all these objects would copy the pages that they are on.
+        self._loaded = set(sys.modules), _patterns()
         with unmocked() as self._mocks:
             self.socket = client.directory / f"{os.getpid()}-{next(_numbers)}"
             with (
@@ -224,7 +230,6 @@ class PausedFork:
             self.stop()
             cause = answer.decode(errors="replace") or "it has ended"
             raise ChildProcessError(f"the copy of the test process has failed: {cause}")
-        self._loaded = set(sys.modules), _patterns()
         del self._prepare, self._replay, self._mocks
 
     def loaded_since(self) -> dict[str, object]:
@@ -236,7 +241,7 @@ class PausedFork:
         del self._loaded
         return {
             "modules": [name for name in list(sys.modules) if name not in modules],
-            "patterns": list(_patterns() - patterns),
+            "patterns": [key[1:] for key in _patterns() - patterns if key[0] is str],
         }
 
     def advise(self, hints: Mapping[str, Any]) -> None:
@@ -372,9 +377,9 @@ class PausedFork:
             _accept_request(listener).close()
 
 
-def _patterns() -> set[tuple[str, int]]:
-    """Returns the regular expressions that have been compiled."""
-    return {key[1:] for key in list(getattr(re, "_cache", ())) if key[0] is str}
+def _patterns() -> set[Any]:
+    """Returns the type, the text and the flags of each compiled regular expression."""
+    return set(getattr(re, "_cache", ()))
 
 
 def _is_socket_guard(mock: object) -> bool:
@@ -405,7 +410,7 @@ def written_bytes() -> int | None:
     example by saving an upload. Returns None on a system without ``/proc/self/io``; see
     proc_pid_io(5).
     """
-    with unmocked():
+    with unmocked(builtins, os, fcntl):
         try:
             with open("/proc/self/io", "rb") as file:
                 counters = dict(line.split(b":") for line in file)

@@ -33,6 +33,7 @@ import functools
 import hashlib
 import itertools
 import os
+import signal
 import sys
 import threading
 import time
@@ -421,12 +422,11 @@ class Request:
         self.contents.add_environment()
         if not self.statements or self.reason:
             if self.fork:
-                with paused.unmocked():
+                with paused.unmocked(os, signal):
                     self.discard()
             return
         if self.fork:
-            with paused.unmocked():
-                self.hints.update(self.fork.loaded_since())
+            self.hints.update(self.fork.loaded_since())
         if self.state is not None and (self.fork or self._late_replay):
             before, after = self._written_bytes, paused.written_bytes()
             test.has_changed_files |= before is None or after is None or after > before
@@ -586,7 +586,8 @@ class Request:
 
         def answer(question: dict[str, str]) -> object:
             if question["ask"] == "query":
-                return [[_text(value) for value in row] for row in database.query(question["sql"])]
+                rows = database.query(question["sql"])
+                return [[each if type(each) is str else _text(each) for each in r] for r in rows]
             if question["ask"] == "url":
                 return database.url()
             return _schema(database, question["database"])._asdict()
@@ -821,7 +822,7 @@ def _mocked_minute(directory: Path) -> int | None:
     """
     if (now := clock()) is None:
         return None
-    with paused.unmocked():
+    with paused.unmocked(os):
         # Get the real time from a file's modification time, which no library mocks.
         os.utime(directory)
         real = os.stat(directory).st_mtime

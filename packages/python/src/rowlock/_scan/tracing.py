@@ -122,7 +122,6 @@ def _monitor() -> bool:
         _monitoring.use_tool_id(_tool, "rowlock")
         _monitoring.register_callback(_tool, events.PY_START, _on_start)
         _monitoring.register_callback(_tool, events.PY_RETURN, _on_return)
-        _monitoring.register_callback(_tool, events.PY_UNWIND, _on_unwind)
         _monitoring.set_events(_tool, events.PY_START | events.PY_UNWIND)
         # Remove the hook before shutdown, when code still runs although modules have been cleared.
         atexit.register(_monitoring.set_events, _tool, events.NO_EVENTS)
@@ -139,6 +138,7 @@ def _on_start(code: CodeType, _offset: int) -> object:
         _, may_begin, change = known
         if may_begin and _is_watching and not session.running and calls.begin(sys._getframe(1)):
             _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
+            _monitoring.register_callback(_tool, _monitoring.events.PY_UNWIND, _on_unwind)
         if change:
             _note_change(change)
     except Exception as error:
@@ -158,7 +158,10 @@ def _on_return(_: CodeType, __: int, value: object) -> None:
 
 def _on_unwind(*_: object) -> None:
     try:
-        if calls.frame and sys._getframe(1) is calls.frame:
+        if calls.frame is None:
+            # This event cannot be limited to one function, and every exception causes it.
+            _monitoring.register_callback(_tool, _monitoring.events.PY_UNWIND, None)
+        elif sys._getframe(1) is calls.frame:
             calls.end(None, has_raised=True)
     except Exception as error:
         if not contain(error):
