@@ -226,11 +226,12 @@ def test_a_pull_request_races_dependent_tests_from_late_forks(tmp_path, postgres
     counters = project / "counters.py"
     counters.write_text(counters.read_text().replace('action == "locked" or None', "None"))
     arguments = ["dependent_suite.py", "--rowlock-since=main", "--rowlock-jobs=1"]
-    result, _, summary = run_scan(
+    result, findings, summary = run_scan(
         tmp_path, *arguments, source=project, TEST_DATABASE_URL=str(postgres)
     )
     assert (summary["exit_code"], summary["distinct_raced"], summary["skipped"]) == (1, 2, 0)
     assert re.findall("Running (.*?), in order", result.stderr) == ["3 tests on the base commit"]
+    assert '"pytest dependent_suite.py -' in json.dumps(findings)
 
 
 @pytest.mark.long

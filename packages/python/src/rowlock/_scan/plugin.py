@@ -223,11 +223,12 @@ class _RecordingHooks:
         # Before pytest 7, an item has only `fspath`.
         path = getattr(item, "path", None) or item.fspath
         file = os.path.relpath(path, self._config.invocation_params.dir)
-        selector = "::".join([file, *item.nodeid.split("::")[1:]])
         # pytest-django resets the database for a test with this fixture or this marker.
         is_isolated = "_django_db_helper" in getattr(item, "fixturenames", ())
         is_isolated |= bool(item.get_closest_marker("django_db"))
         is_isolated |= resets_database(getattr(item, "cls", None))
+        # Any other test may need the rows of the earlier tests in its file.
+        selector = "::".join([file, *item.nodeid.split("::")[1:]]) if is_isolated else file
         return {
             "command": shlex.join(["pytest", selector, *self._repeated]),
             "arguments": self._repeated,

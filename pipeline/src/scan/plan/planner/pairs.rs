@@ -508,7 +508,10 @@ impl Pairs {
             }
             let mut test = latest.test.clone();
             test.name = format!("{} and {}", other.name, test.name);
-            let selector = other.selector.iter();
+            let selector = other
+                .selector
+                .iter()
+                .filter(|_| other.selector != latest.test.selector);
             test.command
                 .extend(selector.map(|selector| format!(" {}", shell_word(selector))));
             let second_turn = KnownTurn {
