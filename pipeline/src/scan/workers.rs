@@ -68,7 +68,10 @@ pub(super) fn run<T>(
     };
     thread::scope(|scope| {
         let start = |_| {
-            let worker = thread::Builder::new().stack_size(STACK_BYTES);
+            // `benches/scan/cost.py` recognizes the time of the races by this name.
+            let worker = thread::Builder::new()
+                .name("racer".to_owned())
+                .stack_size(STACK_BYTES);
             worker.spawn_scoped(scope, || scan.work()).map(drop)
         };
         let result = (0..scan.workers)
