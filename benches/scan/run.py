@@ -242,7 +242,12 @@ def common_parser(description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     add = parser.add_argument
     add("--rowlock", type=Path, default=ROOT / "target/release/rowlock", help="the executable")
-    add("--package", type=Path, default=ROOT / "packages/python/src", help="Rowlock's Python package")
+    add(
+        "--package",
+        type=Path,
+        default=ROOT / "packages/python/src",
+        help="Rowlock's Python package",
+    )
     add("--cache", type=Path, default=ROOT / "target/scan-benchmark", help="where to install")
     add("--results", default="results", metavar="NAME", help="each project's folder of reports")
     add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
