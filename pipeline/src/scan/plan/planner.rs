@@ -44,7 +44,18 @@ pub(crate) struct Planner<'a> {
     /// The work that cannot run because a request lacks a usable fork, by its [key](Work::key), with
     /// its writing requests. A later test may still supply similar requests that have forks.
     missed: BTreeMap<u64, (Need, Vec<NoteId>)>,
+    withdrawn: Vec<Withdrawn>,
     pub(crate) pairs: Pairs,
+}
+
+/// Work that was planned but could not run, without its forks.
+#[derive(Debug)]
+struct Withdrawn {
+    /// The [key](Work::key) of the work.
+    key: u64,
+    race: Race,
+    need: Need,
+    requests: Vec<NoteId>,
 }
 
 /// A recorded request that may take part in races, with the analysis of what it reads and writes.
@@ -159,6 +170,7 @@ impl<'a> Planner<'a> {
             copied: BTreeSet::new(),
             planned: BTreeSet::new(),
             missed: BTreeMap::new(),
+            withdrawn: Vec::new(),
             pairs: Pairs::new(options),
         }
     }
@@ -303,24 +315,35 @@ impl<'a> Planner<'a> {
     }
 
     /// Takes back work that cannot run from its present forks, so that it is planned anew
-    /// when its tests run again.
+    /// when its tests run again. It counts as planned until then, so that the later tests with
+    /// similar work do not have to run again too.
     pub(crate) fn withdraw(&mut self, work: Work) {
-        self.planned.remove(&work.key());
         let spec = work.spec();
-        self.pairs.withdraw(&spec.race);
-        // Several pairs of one route share a key, and none of them stands in for another.
-        let (key, need) = if spec.is_pair() {
-            (hash(&spec.notes()), Need::Pair)
-        } else {
-            (work.key(), Need::Own)
-        };
-        self.missed.entry(key).or_insert((need, spec.notes()));
+        self.withdrawn.push(Withdrawn {
+            key: work.key(),
+            race: spec.race.clone(),
+            need: if spec.is_pair() {
+                Need::Pair
+            } else {
+                Need::Own
+            },
+            requests: spec.notes(),
+        });
     }
 
     /// Returns the requests whose tests must run again, because some work lacks a usable fork.
     pub(crate) fn take_missed(&mut self) -> Vec<(NoteId, Need)> {
-        std::mem::take(&mut self.missed)
-            .into_values()
+        let mut missed = Vec::from_iter(std::mem::take(&mut self.missed).into_values());
+        for work in std::mem::take(&mut self.withdrawn) {
+            self.planned.remove(&work.key);
+            match work.need {
+                Need::Pair => self.pairs.withdraw(&work.race),
+                Need::Own => self.copied.retain(|id| !work.requests.contains(id)),
+            }
+            missed.push((work.need, work.requests));
+        }
+        missed
+            .into_iter()
             .flat_map(|(need, requests)| requests.into_iter().map(move |id| (id, need)))
             .collect()
     }
@@ -707,6 +730,7 @@ pub(crate) mod tests {
         for work in planner.add(test.clone(), known) {
             let key = work.key();
             planner.withdraw(work);
+            planner.take_missed();
             planner.pairs.forget_tests(&[""].into());
             let again = planner.add(test.clone(), known);
             assert_eq!(Vec::from_iter(again.iter().map(Work::key)), [key]);
@@ -829,5 +853,35 @@ pub(crate) mod tests {
             BTreeSet::from_iter(missed.map(|((test, _), _)| test)),
             [0, 1].into()
         );
+    }
+
+    #[test]
+    fn a_second_run_gets_exactly_the_work_that_the_first_has_deferred() {
+        let known = &state("").vocabulary;
+        for is_thorough in [false, true] {
+            let options = ScanOptions {
+                is_thorough,
+                ..ScanOptions::default()
+            };
+            // Each route has two tests, and there are more than `INDIRECT_MAX` pairs.
+            let add = |planner: &mut Planner<'_>, at: usize| {
+                let mut test = test(&[("POST", &format!("/{}", at / 2), BUY)]);
+                test.requests[0].role.note = Some((at, 0));
+                test.requests[0].role.impact = Some(Impact::SharesFunction);
+                planner.add(test, known)
+            };
+            let mut planner = Planner::new(&options);
+            let mut deferred = Vec::new();
+            for at in 0..24 {
+                for work in add(&mut planner, at) {
+                    deferred.push(work.key());
+                    planner.withdraw(work);
+                }
+            }
+            let due = BTreeSet::from_iter(planner.take_missed().into_iter().map(|(id, _)| id.0));
+            planner.pairs.forget_tests(&[""].into());
+            let again = due.into_iter().flat_map(|at| add(&mut planner, at));
+            assert_eq!(Vec::from_iter(again.map(|work| work.key())), deferred);
+        }
     }
 }

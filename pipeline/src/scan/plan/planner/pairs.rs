@@ -144,8 +144,8 @@ pub(crate) struct Pairs {
     /// For each pair of routes, the number of planned races in each group of similar ones. It
     /// includes the races that belong to other shards.
     planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
-    /// The number of the planned races that count toward [`INDIRECT_MAX`].
-    indirect: usize,
+    /// The identities of the planned races that count toward [`INDIRECT_MAX`].
+    indirect: BTreeSet<u64>,
     /// The pairs of routes of which a race was left out because of [`INDIRECT_MAX`].
     omitted: BTreeSet<Routes>,
 }
@@ -342,8 +342,9 @@ impl Pairs {
         self.kept.retain(|kept| !names.contains(&*kept.test.name));
     }
 
-    /// Stops counting a race as planned, if it is a pair.
+    /// Stops counting a pair as planned.
     pub(super) fn withdraw(&mut self, race: &Race) {
+        self.indirect.remove(&race.identity);
         if let Some(kinds) = self.planned.get_mut(&race.routes.iter().cloned().collect()) {
             kinds.retain(|kind, count| {
                 *count -= usize::from(key_of(kind) == race.identity);
@@ -538,6 +539,7 @@ impl Pairs {
         let [first, second] = proposal.requests;
         let kind = (first.describe_pair(second), proposal.start);
         let identity = identity_of(&kind);
+        let key = key_of(&kind);
         let kinds = self.planned.entry(first.routes(second)).or_default();
         let count = kinds.entry(kind).or_default();
         if *count >= limit && !self.is_thorough {
@@ -547,11 +549,11 @@ impl Pairs {
         let impact = first.request.role.impact.max(second.request.role.impact);
         let has_two_tests = proposal.start >= Start::Shared;
         if impact == Some(Impact::SharesFunction) && has_two_tests && !self.is_thorough {
-            if self.indirect == INDIRECT_MAX {
+            if self.indirect.len() == INDIRECT_MAX {
                 self.omitted.insert(first.routes(second));
                 return None;
             }
-            self.indirect += 1;
+            self.indirect.insert(key);
         }
         if !owns(self.shard, &identity) {
             return None;
