@@ -884,4 +884,18 @@ pub(crate) mod tests {
             assert_eq!(Vec::from_iter(again.map(|work| work.key())), deferred);
         }
     }
+
+    #[test]
+    fn the_report_counts_a_request_until_it_gets_a_fork() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut complete = test(&[("POST", "/a", BUY)]);
+        complete.requests[0].role.note = Some((0, 0));
+        let mut lacking = complete.clone();
+        lacking.requests[0].replay = Err(NoReplay::NoFork);
+        for (test, notes) in [(lacking, 1), (complete, 0)] {
+            planner.plan(test);
+            assert_eq!(planner.report(&[]).notes.len(), notes);
+        }
+    }
 }

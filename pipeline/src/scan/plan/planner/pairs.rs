@@ -137,6 +137,9 @@ pub(crate) struct Pairs {
     dropped_requests: u64,
     /// The number of direct calls that are no longer kept, for the same reasons.
     dropped_calls: u64,
+    /// The selected requests that have changed rows but have no fork, and so have not been compared
+    /// with those of other tests.
+    unforked: BTreeSet<NoteId>,
     /// For each route, the reads and writes of its latest request that has changed rows. Direct
     /// calls and `GET`, `HEAD` and `OPTIONS` requests are not included. This is used to report
     /// routes that share data but were never raced together.
@@ -274,10 +277,15 @@ impl Pairs {
     /// tests. Races that are similar to one already planned are omitted.
     pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<RaceSpec> {
         let candidate = Arc::new(candidate);
+        let note = candidate.request.role.note;
         let Ok(replay) = &candidate.request.replay else {
+            if candidate.is_selected() && candidate.has_changed_rows() {
+                self.unforked.extend(note);
+            }
             self.current.push(candidate);
             return Vec::new();
         };
+        self.unforked.retain(|id| Some(*id) != note);
         let mut specs = self.within_test(test, &candidate);
         // Only a request that has succeeded is raced against those of other tests. A request that
         // was rejected would be rejected again from the same rows.
@@ -614,7 +622,15 @@ impl Pairs {
                 pluralize(self.omitted.len() as u64, "pair")
             )
         });
-        [apart, dropped, failed, omitted]
+        let unforked = (!self.unforked.is_empty()).then(|| {
+            format!(
+                "Not raced against the requests of other tests: {} of the requests and calls, because \
+                 the scan made no copy of the test process for them. To race them, run a full scan \
+                 of fewer tests.",
+                self.unforked.len()
+            )
+        });
+        [apart, dropped, unforked, failed, omitted]
             .into_iter()
             .flatten()
             .collect()
