@@ -245,7 +245,7 @@ impl Queue {
         let has_time = share.is_none_or(|share| self.spent(now) < share);
         let is_crowded = self.is_crowded();
         self.waiting.keys().copied().filter(move |(priority, at)| {
-            let is_awaited = self.awaited.iter().any(|range| range.contains(at));
+            let is_awaited = self.is_awaited(at);
             let is_copy = matches!(priority, Priority::Copy(_));
             let is_urgent = (is_awaited && (has_time || is_copy)) || (is_crowded && has_time);
             self.is_draining || (is_urgent && !self.is_deferring)
@@ -253,14 +253,21 @@ impl Queue {
     }
 
     /// Returns whether the test whose work has the positions `added` must still wait, either for that
-    /// work or for a fork to become free. It also waits for all running work, which would otherwise
-    /// compete with the next test.
+    /// work or for a fork to become free. It also waits for running work, which would otherwise
+    /// compete with the next test, unless that work belongs to a waiting test of another process.
     pub(crate) fn blocks_test(&self, added: &Range<Position>, now: Instant) -> bool {
         let is_crowded = self.is_crowded();
         let waits = self.awaited.contains(added);
         let mut ready = self.ready(now);
-        !self.running.is_empty()
-            || ready.any(|(_, at)| is_crowded || (waits && added.contains(&at)))
+        let is_own = |at: &Position| is_crowded || (waits && added.contains(at));
+        self.running
+            .iter()
+            .any(|at| is_own(at) || !self.is_awaited(at))
+            || ready.any(|(_, at)| is_own(&at))
+    }
+
+    fn is_awaited(&self, at: &Position) -> bool {
+        self.awaited.iter().any(|range| range.contains(at))
     }
 
     /// Notes that the test whose work has the positions `added` continues. If there are too many

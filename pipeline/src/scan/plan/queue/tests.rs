@@ -465,3 +465,15 @@ fn a_running_test_can_have_one_more_fork_freed() {
     add(&mut queue, "c", false);
     assert!(queue.start(now).is_none());
 }
+
+#[test]
+fn a_test_does_not_wait_for_the_races_of_a_parallel_test() {
+    let now = Instant::now();
+    let mut queue = early_queue(None, "");
+    let tests = [true, false].map(|waits| add(&mut queue, "a", waits));
+    queue.start(now);
+    assert_eq!(
+        tests.map(|added| queue.blocks_test(&added, now)),
+        [true, false]
+    );
+}
