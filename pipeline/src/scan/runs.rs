@@ -66,8 +66,8 @@ impl Scanner<'_> {
         let has_trusted = !options.services.trusted.is_empty();
         // A race could fail the user's next test, for example by using up a rate limit in Redis.
         let is_deferring = is_users_run && has_trusted;
-        // A teardown may reset or stop a service. The check of a late fork notices if a request then
-        // sends other SQL, which is all that matters unless the calls of the service are compared.
+        // A test waits for its races if its teardown may reset a service that they use. Deferred races
+        // are checked by a replay instead, but that does not compare the calls of an allowed service.
         let needs_services = has_named_tests
             && (!options.services.allowed.is_empty() || (has_trusted && !is_deferring));
         let disturbed = OnceLock::new();

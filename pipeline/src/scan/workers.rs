@@ -119,6 +119,7 @@ impl Scan<'_> {
     }
 
     /// Frees a fork of an earlier test, if there is one, so that the running test can make another.
+    /// This waits for races, or cancels the least useful work if the time is used up.
     pub(super) fn free_fork(&self) {
         self.update(Queue::reserve_fork);
         self.pause_test(&Range::default());

@@ -109,7 +109,7 @@ pub(crate) struct Queue {
     /// The positions of the work for which some test is waiting.
     awaited: Vec<Range<Position>>,
     forks: Vec<Weak<PausedFork>>,
-    /// The number of forks below [`FORKS_MAX`] that must be free for the running test.
+    /// The amount by which [`FORKS_MAX`] is lowered while a running test waits for a fork.
     reserved: usize,
     /// Whether this is the scan of a pull request. Such a scan does not pass once any race has run
     /// out of time, so it neither rations its budget nor begins with brief searches.

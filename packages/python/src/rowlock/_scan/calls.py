@@ -47,7 +47,7 @@ _BARRIERS = tuple(
     """_pytest.fixtures django.db.backends django.test.client django.test.testcases
     sqlalchemy""".split()
 )
-# Parts of the paths of the files for which `_is_plumbing` is true.
+# Parts of the paths of the files whose wrappers serve only Django's own internals.
 _PLUMBING = tuple(
     """/django/db/ /django/test/testcases.py /django/utils/asyncio.py /django/utils/deconstruct.py
     /django/utils/functional.py""".split()
@@ -450,7 +450,7 @@ def _is_wrapper(code: CodeType) -> bool:
 
 @functools.cache
 def _is_plumbing(file: str, name: str) -> bool:
-    """Returns whether a library's wrapper is one with which a call never has to begin.
+    """Returns whether a library's wrapper can be ignored when finding the start of a call.
 
     Such wrappers run for every query or lazy value, so watching them is expensive. They add no
     transaction or lock, so a call that passes through one can begin at the function inside.

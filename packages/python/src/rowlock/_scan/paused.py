@@ -177,6 +177,7 @@ def report(event: str) -> None:
 
 def has_room(client: Client) -> bool:
     """Returns whether the scan has fewer than `PAUSED_MAX` paused forks."""
+    # The test may have mocked `os.listdir`.
     names = posix.listdir(client.directory)
     return sum(1 for name in names if _SOCKET_NAME.fullmatch(name)) < PAUSED_MAX
 

@@ -587,6 +587,7 @@ class Request:
         def answer(question: dict[str, str]) -> object:
             if question["ask"] == "query":
                 rows = database.query(question["sql"])
+                # Nearly all values are strings, and a call for each would be slow.
                 return [[each if type(each) is str else _text(each) for each in r] for r in rows]
             if question["ask"] == "url":
                 return database.url()
