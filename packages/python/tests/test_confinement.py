@@ -180,11 +180,11 @@ def world(has_overlay, real_server):
 
 @functools.cache
 def without_scan(scanned):
-    """Returns the files and the calls after the tests of each run of a scan have run alone."""
+    """Returns the files and the calls after the tests of a scan have run alone."""
     with contextlib.ExitStack() as stack:
         world = World(stack)
-        for line in (scanned.project / "passes").read_text().splitlines():
-            assert world.start(world.tests(), line.split()).wait() == 0
+        routes = (scanned.project / "routes").read_text().split()
+        assert world.start(world.tests(), routes).wait() == 0
         return world.files(), world.calls()
 
 
@@ -206,7 +206,7 @@ def assert_skips_name_their_causes(world):
 def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world):
     world.start(world.pytest_scan()).wait()
     assert (world.files(), world.calls()) == without_scan(world)
-    assert (world.project / "passes").read_text().split() == list(ROUTES)
+    assert (world.project / "routes").read_text().split() == list(ROUTES)
     assert_skips_name_their_causes(world)
     world.wait_until_clean()
 

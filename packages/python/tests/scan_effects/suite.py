@@ -44,8 +44,8 @@ metadata.create_all(engine)
 
 
 def log(text):
-    """Adds to the file ``passes``, which has a line with the routes of each run of the tests."""
-    with open("passes", "a") as file:
+    """Adds to the file ``routes``, which has a line with the routes of each run of the tests."""
+    with open("routes", "a") as file:
         file.write(text)
 
 
