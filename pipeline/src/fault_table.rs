@@ -61,8 +61,12 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         } else if checked != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
-        headline += if rows().any(|row| row.repetition.is_some() || table.may_hide_repetition(row))
-        {
+        let may_repeat = |row: &FaultRow| {
+            row.repetition.is_some()
+                || row.points_hit < row.points
+                || table.may_hide_repetition(row)
+        };
+        headline += if rows().any(may_repeat) {
             "no job is lost, and only a fault repeats one"
         } else {
             "each job is handled once"
@@ -152,6 +156,17 @@ mod tests {
         assert_eq!(
             pass(&table).to_string(),
             "no violation: with a crash, no job is lost, and only a fault repeats one"
+        );
+    }
+
+    #[test]
+    fn an_unfinished_sweep_does_not_show_that_jobs_are_handled_once() {
+        let mut table = table(&[Crash]);
+        let crashes = table.row(Some(Crash));
+        (crashes.points_hit, crashes.points) = (1, 9);
+        assert_eq!(
+            pass(&table).to_string(),
+            "no violation: with a crash, no job is lost, and only a fault repeats one (faults at only 1 of 9 points)"
         );
     }
 
