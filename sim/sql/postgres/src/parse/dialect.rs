@@ -11,7 +11,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError, ParserOptions};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{is_keyword, start_of};
+use super::tokens::{is_keyword, is_string, start_of};
 use crate::nesting::{MAX_BRACKETS, MAX_DEPTH, MAX_SUBSCRIPTS, too_deep};
 
 /// The recursion limit of `sqlparser`. It takes some of its own recursion errors for syntax errors,
@@ -119,6 +119,14 @@ macro_rules! delegate {
     };
 }
 
+/// Returns whether the next token is the word `interval` as a name, as in `SELECT interval FROM job`.
+/// The word begins a constant only before a string or a precision (PostgreSQL manual, section 4.1.2.7),
+/// whereas `sqlparser` accepts any expression there, and takes even `FROM` for one.
+fn is_name_interval(parser: &Parser<'_>) -> bool {
+    let [word, next] = parser.peek_tokens_ref().map(|each| &each.token);
+    is_keyword(word, "INTERVAL") && !is_string(next) && *next != Token::LParen
+}
+
 impl Dialect for Guarded {
     fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
         if self.is_checked.take() {
@@ -133,6 +141,9 @@ impl Dialect for Guarded {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
         self.operands_left.set(left - 1);
+        if is_name_interval(parser) {
+            return Some(parser.parse_identifier().map(Expr::Identifier));
+        }
         self.depth.set(depth + 1);
         self.is_checked.set(true);
         let operand = parser.parse_prefix();

@@ -8,7 +8,7 @@ use rowlock_engine::{interrupt, stack};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{end_of, is_keyword, start_of};
+use super::tokens::{end_of, is_keyword, is_string, start_of};
 
 /// The largest statement that is checked, in tokens. The check cannot be interrupted.
 const MAX_TOKENS: usize = 50_000;
@@ -118,11 +118,7 @@ fn skeleton(text: &str, statement: &[TokenWithSpan]) -> Option<(String, Vec<usiz
             // A string continues after a newline.
             Token::SingleQuotedString(_) if gap.is_some_and(|gap| gap.contains('\n')) => "",
             Token::HexStringLiteral(_) | Token::SingleQuotedByteStringLiteral(_) => " b''",
-            Token::SingleQuotedString(_)
-            | Token::EscapedStringLiteral(_)
-            | Token::NationalStringLiteral(_)
-            | Token::UnicodeStringLiteral(_)
-            | Token::DollarQuotedString(_) => " ''",
+            other if is_string(other) => " ''",
             _ => source
                 .chars()
                 .all(|c| SYMBOLS.contains(c))

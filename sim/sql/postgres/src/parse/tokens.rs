@@ -198,6 +198,18 @@ pub(super) fn is_keyword(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
 }
 
+/// Returns whether a token is a string constant, such as `'a'`, `E'a'` or `$$a$$`.
+pub(super) fn is_string(token: &Token) -> bool {
+    matches!(
+        token,
+        Token::SingleQuotedString(_)
+            | Token::EscapedStringLiteral(_)
+            | Token::NationalStringLiteral(_)
+            | Token::UnicodeStringLiteral(_)
+            | Token::DollarQuotedString(_)
+    )
+}
+
 /// A cursor over the non-whitespace tokens of one statement.
 #[derive(Debug)]
 pub(super) struct Tokens<'t> {
