@@ -278,6 +278,36 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
     };
     if is_in_full && fix.adds_transaction() {
         text += &format!(", with all these statements in {}", spelling.transaction);
+    } else if is_in_full && orm == Orm::Django && matches!(fix.change, Change::ParentLock { .. }) {
+        // The checked transaction may belong to one caller only. Django rejects the lock for the
+        // others, except on SQLite, so their tests may still pass.
+        text += ". Every caller must run this code in transaction.atomic(), or it raises \
+                 TransactionManagementError";
     }
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_of_a_parent_row_warns_that_django_needs_a_transaction() {
+        let fix = Fix {
+            change: Change::ParentLock {
+                table: "team".to_owned(),
+                key: "id".to_owned(),
+            },
+            statements: Vec::new(),
+            new_errors: Vec::new(),
+            states: 0,
+            runs: None,
+            coverage: None,
+            is_bounded: false,
+            remaining: None,
+            left_out: Default::default(),
+        };
+        let warns = |orm| line(&fix, &[orm]).unwrap().contains("Every caller");
+        assert_eq!([Orm::Django, Orm::Knex].map(warns), [true, false]);
+    }
 }
