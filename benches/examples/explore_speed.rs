@@ -1,4 +1,4 @@
-//! Benchmarks the explorer alone, on the toy database: `cargo run --release -p rowlock-benches
+//! Benchmarks the explorer alone, on the toy database: `cargo run --profile lto -p rowlock-benches
 //! --example explore_speed [WORKERS ROWS CRASHES SYMMETRY]`.
 
 use std::ops::ControlFlow;

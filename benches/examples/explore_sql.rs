@@ -1,4 +1,4 @@
-//! Benchmarks the explorer with real SQL on the simulated PostgreSQL: `cargo run --release -p
+//! Benchmarks the explorer with real SQL on the simulated PostgreSQL: `cargo run --profile lto -p
 //! rowlock-benches --example explore_sql [WORKERS ROWS CRASHES]`.
 //!
 //! A fourth argument runs only that many random executions, and a fifth also counts their states.

@@ -1,4 +1,4 @@
-//! Measures the benefit of memoizing statements by server state: `cargo run --release -p
+//! Measures the benefit of memoizing statements by server state: `cargo run --profile lto -p
 //! rowlock-benches --example repeated_statements [DATABASE WORKERS ROWS CRASHES LOCKS MEMORY]`.
 //!
 //! Workers drain a job table, with locks (`LOCKS` is 1) or without (0). `MEMORY` turns memoization

@@ -2,7 +2,7 @@
 //! It runs a typical claim on four rows, undoing it each time, both in autocommit mode and in an
 //! explicit transaction.
 //!
-//! `cargo run --release -p rowlock-benches --example statement_rate`
+//! `cargo run --profile lto -p rowlock-benches --example statement_rate`
 
 use std::time::Instant;
 

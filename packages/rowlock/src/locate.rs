@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The profiles that optimize the command, in groups of similar speed. The fastest group comes first.
-const OPTIMIZED_PROFILES: [&[&str]; 3] = [&["lto", "release"], &["fast"], &["ci"]];
+const OPTIMIZED_PROFILES: [&[&str]; 2] = [&["lto", "release"], &["ci"]];
 
 /// The root of the command's crate, relative to the root of the repository.
 const MAIN_FILE: &str = "cli/src/main.rs";
