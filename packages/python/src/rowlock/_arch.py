@@ -1,5 +1,6 @@
 """What differs between x86-64 and ARM64, the processors on which Rowlock supervises programs."""
 
+import ctypes
 import os
 import struct
 
@@ -12,6 +13,7 @@ _NUMBERS = {
     "getrandom": (318, 278),
     "gettimeofday": (96, 169),
     "landlock_restrict_self": (446, 446),
+    "pidfd_open": (434, 434),
     "prctl": (157, 167),
     "seccomp": (317, 277),
     "setns": (308, 268),
@@ -28,6 +30,15 @@ SYSTEM_CALLS = {
 
 VDSO_PREFIX = "__kernel_" if _IS_ARM64 else "__vdso_"
 """The start of the name of each function in the vDSO, as in ``__vdso_clock_gettime``."""
+
+
+def system_call(name: str, *arguments: int) -> int:
+    """Makes a system call of Linux, and returns its result. Raises `OSError` if the call fails."""
+    padded = (SYSTEM_CALLS[name], *arguments, 0, 0, 0)
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, padded))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def calling_code(name: str) -> bytes:

@@ -33,9 +33,10 @@ def install_filter(instructions: Sequence[int]) -> None:
     code = ctypes.create_string_buffer(bytes(instructions))
     count = len(instructions) // _INSTRUCTION_BYTES
     program = ctypes.create_string_buffer(struct.pack("HP", count, ctypes.addressof(code)))
-    _system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1)
-    flags = _SECCOMP_FILTER_FLAG_TSYNC
-    _system_call("seccomp", _SECCOMP_SET_MODE_FILTER, flags, ctypes.addressof(program))
+    _arch.system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1)
+    arguments = (_SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC, ctypes.addressof(program))
+    if thread := _arch.system_call("seccomp", *arguments):
+        raise OSError(errno.ESRCH, f"thread {thread} already has another seccomp filter")
 
 
 def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
@@ -45,10 +46,10 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
     in which it changes only copies of the real files.
     """
     supervisor = request["supervisor"]
-    _system_call("prctl", _PR_SET_DUMPABLE, 1)
+    _arch.system_call("prctl", _PR_SET_DUMPABLE, 1)
     # This call fails on a kernel without the Yama module, which needs no such permission.
     with contextlib.suppress(OSError):
-        _system_call("prctl", _PR_SET_PTRACER, supervisor["pid"])
+        _arch.system_call("prctl", _PR_SET_PTRACER, supervisor["pid"])
     install_filter(supervisor["filter"])
     # Until the reply, the filter may make `write`, `close` and `fstat` fail, and so any import.
     connection.send(b"\0")
@@ -74,7 +75,7 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
             _drop_capabilities()
     else:
         [ruleset] = entrance
-        _system_call("landlock_restrict_self", ruleset, 0)
+        _arch.system_call("landlock_restrict_self", ruleset, 0)
     for descriptor in entrance:
         os.close(descriptor)
 
@@ -85,14 +86,14 @@ def _join(user_namespace: int, *others: int) -> None:
     except FileNotFoundError:
         directory = "/"
     try:
-        _system_call("setns", user_namespace, 0)
+        _arch.system_call("setns", user_namespace, 0)
     except OSError as error:
         # `EINVAL` means that the process is already in this user namespace. If there is another
         # cause, the next `setns` fails.
         if error.errno != errno.EINVAL:
             raise
     for namespace in others:
-        _system_call("setns", namespace, 0)
+        _arch.system_call("setns", namespace, 0)
     os.chdir(directory)
 
 
@@ -103,10 +104,4 @@ def _drop_capabilities() -> None:
     """
     header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION_3, 0))
     sets = ctypes.create_string_buffer(_CAPABILITY_SETS_BYTES)
-    _system_call("capset", ctypes.addressof(header), ctypes.addressof(sets))
-
-
-def _system_call(name: str, *arguments: int) -> None:
-    padded = (_arch.SYSTEM_CALLS[name], *arguments, 0, 0, 0)
-    if ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, padded)) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    _arch.system_call("capset", ctypes.addressof(header), ctypes.addressof(sets))

@@ -13,13 +13,14 @@ import selectors
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from rowlock import _child, _fork
+from rowlock import _arch, _child, _fork
 
 # How often to check for exited processes on systems without `pidfd_open`.
 _POLL_SECONDS = 0.002
@@ -189,9 +190,8 @@ class ForkServer:
 
     def _watch(self, pid: int) -> None:
         """Makes `_serve` wake up when the process exits."""
-        try:
-            descriptor = os.pidfd_open(pid)
-        except (AttributeError, OSError):
+        descriptor = _exit_descriptor(pid)
+        if descriptor is None:
             self._timeout = _POLL_SECONDS
         else:
             self._exit_descriptors[pid] = descriptor
@@ -202,6 +202,15 @@ class ForkServer:
         if descriptor is not None:
             self._selector.unregister(descriptor)
             os.close(descriptor)
+
+
+def _exit_descriptor(pid: int) -> int | None:
+    """Returns a descriptor that becomes readable when a process exits, if the system has one."""
+    if sys.platform == "linux":
+        # A Python that was built for old kernels, such as conda's, lacks `os.pidfd_open`.
+        with contextlib.suppress(OSError):
+            return _arch.system_call("pidfd_open", pid)
+    return None
 
 
 def _read(file: IO[bytes]) -> str:
