@@ -92,7 +92,7 @@ impl Follower<'_, '_> {
         let statements = event.statement.iter();
         for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
             let dialect = self.run.database.dbms.dialect();
-            let sql = producer::with_untyped_strings(&statement.sql, &statement.args, dialect);
+            let sql = producer::with_constants(&statement.sql, &statement.args, dialect);
             let result = self.run.observer.query(&sql, &statement.args);
             result.map_err(|error| {
                 Halt::Limit(format!(

@@ -5,24 +5,35 @@ use postgres_protocol::escape::escape_literal;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::{Dialect, Value};
 
-/// On PostgreSQL, replaces each parameter whose argument is a string by a constant.
+/// On PostgreSQL, replaces each parameter whose argument is a string or an integer by a constant.
 ///
 /// A schedule does not have the types of parameters. Most drivers leave the type of a string to the
 /// server, so that it also suits a column of the type `uuid`, for example. The server treats a
-/// constant in the same way.
-pub(super) fn with_untyped_strings(sql: &str, args: &[Value], dialect: Dialect) -> String {
+/// constant in the same way. An integer constant has the type `integer` if it fits (PostgreSQL manual,
+/// section 4.1.2.6), so it suits a function such as `pg_try_advisory_lock(integer, integer)`, which
+/// rejects a parameter of the type `bigint`. Only an integer that is a whole item of a list is replaced,
+/// because arithmetic with the smaller type could overflow.
+pub(super) fn with_constants(sql: &str, args: &[Value], dialect: Dialect) -> String {
     let mut text = sql.to_owned();
     let Some(statement) = Statement::parse(sql, dialect).filter(|_| dialect == Dialect::Postgres)
     else {
         return text;
     };
-    let string_at = |at: usize| {
+    let is_list_item = |at: usize| {
+        let bytes = statement.bytes(at..at + 2);
+        sql[..bytes.start].trim_end().ends_with(['(', ','])
+            && sql[bytes.end..].trim_start().starts_with([')', ','])
+    };
+    let constant_at = |at: usize| {
         let number: usize = statement.text(at..at + 2).strip_prefix('$')?.parse().ok()?;
-        args.get(number.checked_sub(1)?)?.as_str()
+        match args.get(number.checked_sub(1)?)? {
+            Value::Int(integer) if is_list_item(at) => Some(integer.to_string()),
+            other => other.as_str().map(escape_literal),
+        }
     };
     for at in (0..statement.tokens().len()).rev() {
-        if let Some(string) = string_at(at) {
-            text.replace_range(statement.bytes(at..at + 2), &escape_literal(string));
+        if let Some(constant) = constant_at(at) {
+            text.replace_range(statement.bytes(at..at + 2), &constant);
         }
     }
     text
@@ -33,11 +44,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_strings_become_constants() {
-        let args = [Value::Int(1), Value::text("it's")];
+    fn only_strings_and_integers_become_constants() {
+        let args = [Value::Null, Value::text("it's"), Value::Int(-7)];
         assert_eq!(
-            with_untyped_strings("SELECT $1, $2::name, '$2', $2", &args, Dialect::Postgres),
-            "SELECT $1, 'it''s'::name, '$2', 'it''s'"
+            with_constants(
+                "SELECT $1, $2::name, '$2', $2, f($3, $3 * 2)",
+                &args,
+                Dialect::Postgres
+            ),
+            "SELECT $1, 'it''s'::name, '$2', 'it''s', f(-7, $3 * 2)"
         );
     }
 }
