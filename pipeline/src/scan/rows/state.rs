@@ -248,8 +248,7 @@ impl States {
             large.push(table);
         }
         let rows = read.script + additions.rows.as_deref().unwrap_or_default();
-        redact::remember(|secrets| secrets.add_sql(&rows, &[], database));
-        self.log().add_rows(&rows, database);
+        self.remember(&rows, database);
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),
@@ -260,6 +259,13 @@ impl States {
             shift: TimeShift::default(),
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
+    }
+
+    /// Adds the rows of a script to the log, and their secrets to those that the output masks.
+    fn remember(&self, script: &str, database: Dialect) {
+        // Most tables have the same rows before every request, and the search for secrets is slow.
+        let unseen = self.log().add_rows(script, database);
+        redact::remember(|secrets| secrets.add_sql(&unseen, &[], database));
     }
 
     /// Reads the structure of the tests' database. Returns its list of tables, the kind of database
@@ -300,8 +306,7 @@ impl States {
             Some(current) => current,
             None => {
                 let script = script()?;
-                redact::remember(|secrets| secrets.add_sql(&script, &[], database));
-                self.log().add_rows(&script, database);
+                self.remember(&script, database);
                 Arc::new(LargeTable {
                     table: table.clone(),
                     version,

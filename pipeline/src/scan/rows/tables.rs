@@ -43,15 +43,19 @@ struct Contents {
 }
 
 impl TableLog {
-    /// Adds the rows of a script, which inserts all the rows of each table that it names.
-    pub(crate) fn add_rows(&mut self, script: &str, dialect: Dialect) {
+    /// Adds the rows of a script, which inserts all the rows of each table that it names. Returns the
+    /// script without the inserts into those tables that have had the same rows before.
+    pub(crate) fn add_rows(&mut self, script: &str, dialect: Dialect) -> String {
+        let mut unseen = String::new();
         let mut tables: BTreeMap<_, String> = BTreeMap::new();
         for sql in statements(script, dialect) {
             let head = Statement::parse(head(sql, dialect), dialect);
             let head = head.filter(|head| head.verb() == Verb::Insert);
-            if let Some(table) = head.and_then(|head| head.table()) {
-                tables.entry(table).or_default().extend([sql, ";\n"]);
-            }
+            let part = match head.and_then(|head| head.table()) {
+                Some(table) => tables.entry(table).or_default(),
+                None => &mut unseen,
+            };
+            part.extend([sql, ";\n"]);
         }
         for (table, inserts) in tables {
             let contents = self.tables.entry(table.name).or_default();
@@ -59,6 +63,7 @@ impl TableLog {
             if contents.versions.contains_key(&hash) {
                 continue;
             }
+            unseen += &inserts;
             if self.bytes + inserts.len() > BYTES_MAX {
                 contents.is_incomplete = true;
             } else {
@@ -66,6 +71,7 @@ impl TableLog {
                 contents.versions.insert(hash, (dialect, inserts));
             }
         }
+        unseen
     }
 
     /// Records by which columns a request has searched each table before inserting into it. An
@@ -170,5 +176,14 @@ mod tests {
             "SELECT 1 FROM loan WHERE reader = %s AND isbn = %(isbn)s",
         );
         assert_eq!(unguarded, Some(Objection::InsertWithoutCheck));
+    }
+
+    #[test]
+    fn only_the_tables_with_new_rows_are_returned() {
+        let mut log = TableLog::default();
+        let mut add = |script| log.add_rows(script, Dialect::Postgres);
+        add("INSERT INTO a VALUES (1); INSERT INTO b VALUES (1)");
+        let unseen = add("INSERT INTO a VALUES (1); INSERT INTO b VALUES (2)");
+        assert_eq!(unseen.trim(), "INSERT INTO b VALUES (2);");
     }
 }
