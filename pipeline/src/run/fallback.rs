@@ -33,7 +33,7 @@ use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
 const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The maximum width of the simulator's error in a note.
-const REASON_WIDTH_MAX: usize = 240;
+const REASON_WIDTH_MAX: usize = 320;
 
 /// Returns whether a real server can take over a case whose SQL the simulator has rejected.
 pub(super) fn may_help(case: &Case) -> bool {
@@ -232,13 +232,18 @@ pub(super) fn describe(attempt: &Attempt) -> Option<String> {
         // The title of this error can end with a list. Its second line is the first item, which is
         // included.
         CaseOutcome::Unsupported(diagnostic) => (diagnostic, "", 2),
-        CaseOutcome::Invalid(diagnostic) => (diagnostic, "on the simulator, ", 1),
+        // If a program has failed, the second line has the error of its SQL.
+        CaseOutcome::Invalid(diagnostic) => (diagnostic, "on the simulator, ", 2),
         CaseOutcome::Internal(diagnostic) => (diagnostic, "a bug stopped the simulator: ", 1),
     };
     // A password could not be recognized once it is truncated.
     let title = crate::sanitize::mask(&diagnostic.title);
-    let words = title.lines().take(lines).flat_map(str::split_whitespace);
-    let line = truncate(&Vec::from_iter(words).join(" "), REASON_WIDTH_MAX);
+    let text = Vec::from_iter(title.lines().take(lines)).join("\n");
+    let text = text.replace(":\n", ": ").replace('\n', "; ");
+    let line = truncate(
+        &Vec::from_iter(text.split_whitespace()).join(" "),
+        REASON_WIDTH_MAX,
+    );
     Some(format!("{lead}{line}"))
 }
 
@@ -344,5 +349,15 @@ mod tests {
         assert!(needs_delays(None, level(0, false)));
         assert!(!needs_delays(None, level(0, true)));
         assert!(!needs_delays(Some(0), None));
+    }
+
+    #[test]
+    fn the_description_of_a_failed_program_has_its_sql_error() {
+        let title = "`worker` fails\nlikely cause: no such column\nits output:\n  Traceback";
+        let outcome = CaseOutcome::Invalid(Diagnostic::file("a.toml", title));
+        assert_eq!(
+            describe(&Rejected::Statement.with(outcome)).unwrap(),
+            "on the simulator, `worker` fails; likely cause: no such column"
+        );
     }
 }
