@@ -101,12 +101,18 @@ pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict,
     let missing = kinds(table, |row| !row.is_checked());
     (!missing.is_empty()).then(|| {
         let reason = format!("nothing was violated, but no run had {}", any_of(&missing));
-        let lead = "to accept what was checked, ".to_owned();
-        (
-            Verdict::stopped(reason),
-            advice_to_omit(lead, &missing, bounds),
-        )
+        let advice = advice_on_unchecked("to accept what was checked, ", table, bounds);
+        (Verdict::stopped(reason), advice)
     })
+}
+
+/// Continues `lead` with the advice to allow only those faults of `bounds` that some run has had.
+pub(crate) fn advice_on_unchecked(lead: &str, table: &FaultTable, bounds: &Bounds) -> Note {
+    advice_to_omit(
+        lead.to_owned(),
+        &kinds(table, |row| !row.is_checked()),
+        bounds,
+    )
 }
 
 /// Returns a note that names the faults of `bounds` that can be checked and have not failed, if only rows

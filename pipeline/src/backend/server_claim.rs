@@ -185,15 +185,17 @@ impl Claim<'_> {
             row.orders == Orders::All
                 || (row.fault == Some(FaultKind::Delay) && !table.has_contract)
         };
-        if let Some((verdict, advice)) =
+        if let Some((mut verdict, mut advice)) =
             fault_table::shortfall(&table, &case.bounds).filter(|_| is_short)
         {
-            found.verdict = match unfinished.first() {
-                Some(job) => {
-                    Verdict::stopped(format!("a job was left unfinished after {}", job.cause))
-                }
-                None => verdict,
-            };
+            if let Some(job) = unfinished.first() {
+                verdict =
+                    Verdict::stopped(format!("a job was left unfinished after {}", job.cause));
+                let lead = "that job is lost unless your queue takes it back later, as with a lease; \
+                            only if it does, or if you accept the loss, ";
+                advice = fault_table::advice_on_unchecked(lead, &table, &case.bounds);
+            }
+            found.verdict = verdict;
             found.notes.extend(self.obstacles());
             found.notes.push(advice);
         } else if !is_complete || !table.rows.iter().all(is_proved) {
@@ -317,6 +319,7 @@ mod tests {
         assert_eq!(found.verdict, Verdict::stopped(reason));
         let advice = found.notes.last().unwrap().to_string();
         assert!(advice.contains("\"drop\""), "{advice}");
+        assert!(advice.starts_with("that job is lost unless"), "{advice}");
     }
 
     #[test]
