@@ -97,9 +97,18 @@ impl Stopwatch {
     }
 
     /// Returns whether the time limit of `total` has been reached. This does not start the stopwatch.
-    pub(crate) fn has_reached(&self, total: &Limits) -> bool {
+    fn has_reached(&self, total: &Limits) -> bool {
         let limit = Duration::from_millis(total.time_ms);
         !limit.is_zero() && self.0.get().is_some() && self.elapsed() >= limit
+    }
+
+    /// Returns why no further search or replay may start, in words for the user: after an interrupt,
+    /// or once the time limit of `total` has been reached.
+    pub(crate) fn stop_reason(&self, total: &Limits) -> Option<&'static str> {
+        if is_interrupted() {
+            return Some("interrupted");
+        }
+        self.has_reached(total).then_some("--max-time was reached")
     }
 
     /// Like [`run`], within the time that remains of `total`.

@@ -94,16 +94,12 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
     let loaded = harnesses.load_schedules(config)?;
     let stopwatch = supervise::Stopwatch::default();
     for item in &select(&loaded, config, on_event)? {
-        if supervise::is_interrupted() || stopwatch.has_reached(&config.limits) {
-            let message = if supervise::is_interrupted() {
-                "interrupted: the remaining schedules were not replayed"
-            } else {
-                "--max-time was reached: the remaining schedules were not replayed"
-            };
+        if let Some(reason) = stopwatch.stop_reason(&config.limits) {
+            let message = format!("{reason}: the remaining schedules were not replayed");
             config
                 .html
-                .add_failure(&Failure::Environment(message.to_owned()));
-            return on_event(ReplayEvent::Interrupted(message));
+                .add_failure(&Failure::Environment(message.clone()));
+            return on_event(ReplayEvent::Interrupted(&message));
         }
         if let Some(diagnostic) = programs::obstacle(item, config) {
             config.html.add_error(&item.case, &diagnostic);

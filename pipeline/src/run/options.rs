@@ -11,7 +11,7 @@ use crate::html::HtmlReport;
 use crate::input::CaseFilter;
 use crate::live::{Sandbox, Target};
 use crate::report::Case;
-use crate::supervise::{self, Stopwatch};
+use crate::supervise::Stopwatch;
 use crate::{Exploration, Limits, Progress, Random, Violation, route};
 
 /// Options for [`check`](super::check()) and for a [`Suite`](super::Suite).
@@ -68,9 +68,9 @@ impl CheckOptions {
         self.stopwatch.remaining(&self.explore.limits)
     }
 
-    /// Returns whether another case may start, which it may not after an interrupt or the time limit.
-    pub(crate) fn may_start_case(&self) -> bool {
-        !supervise::is_interrupted() && !self.stopwatch.has_reached(&self.explore.limits)
+    /// Returns why no further case may start, as after an interrupt or the time limit.
+    pub fn stop_reason(&self) -> Option<&'static str> {
+        self.stopwatch.stop_reason(&self.explore.limits)
     }
 
     /// Returns whether a case is searched on a real database from the start.

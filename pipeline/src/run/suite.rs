@@ -175,7 +175,8 @@ impl<'a> Suite<'a> {
         } else {
             run.check_files(files, |selected| {
                 config
-                    .may_start_case()
+                    .stop_reason()
+                    .is_none()
                     .then(|| search_alone(config, selected, progress, &on_violation))
             })?;
         }
@@ -453,7 +454,7 @@ impl<'e> Run<'_, 'e> {
                 let core = config.explore.threads.occupy();
                 scope.spawn(move || {
                     let _core = core;
-                    while config.may_start_case() {
+                    while config.stop_reason().is_none() {
                         let at = next.fetch_add(1, Ordering::Relaxed);
                         let Some(selected) = cases.get(at) else { break };
                         if sender

@@ -128,11 +128,7 @@ pub(super) fn report(
     }
     if report.unchecked > 0 {
         let left = report.unchecked;
-        let cause = if rowlock_pipeline::supervise::is_interrupted() {
-            "interrupted"
-        } else {
-            "--max-time was reached"
-        };
+        let cause = config.options.stop_reason().unwrap_or("stopped");
         let message = format!("{cause}: {left} of {all} cases were not checked");
         output.error_line(&message);
         config
