@@ -2,6 +2,8 @@
 
 import contextlib
 import functools
+import itertools
+import select
 import sys
 import time
 
@@ -51,10 +53,13 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
 
     rowlock.setup("CREATE TABLE job (id int, done bool)").process(claim, count=2).faults("none")
     rowlock.enqueue("INSERT INTO job VALUES ({n}, false)").at_most_once("once", "job * handled")
-    check, act = rowlock.assert_violated("once").report.split("= check at")[1].split("= act at")
+    lines = rowlock.assert_violated("once").report.splitlines()
+    (check,), (act,) = (
+        [line for line, marker in itertools.pairwise(lines) if label in marker]
+        for label in ("--- check:", "^^^ act:")
+    )
     assert "SELECT id FROM job WHERE NOT done" in check
     assert "UPDATE job SET done = true" in act
-    assert "count(*)" not in check + act
 
 
 def test_workers_whose_polls_are_apart_race_without_a_fault(rowlock):
@@ -70,6 +75,50 @@ def test_workers_whose_polls_are_apart_race_without_a_fault(rowlock):
     rowlock.setup(f"{SCHEMA}; CREATE SEQUENCE starts").process(claim, count=2).faults("none")
     rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled").budget(5000)
     rowlock.assert_violated("only a fault repeats a job")
+
+
+def claiming_queue(rowlock, claim):
+    """Returns the check of a worker that takes its jobs with `claim`, without faults."""
+
+    def worker(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute("LISTEN jobs")
+            while True:
+                if job := connection.execute(claim).fetchone():
+                    report(f"job {job[0]} handled")
+                    connection.execute("DELETE FROM job WHERE id = %s", job)
+                else:
+                    select.select([connection], [], [], 600)
+
+    rowlock.setup("CREATE TABLE job (id int, created timestamptz, taken bool)")
+    rowlock.enqueue("INSERT INTO job VALUES ({n}, now(), false); NOTIFY jobs")
+    return rowlock.process(worker, count=2).handled("job {n} handled").faults("none").budget(5000)
+
+
+def claim_where(condition):
+    return (
+        "UPDATE job SET taken = true WHERE id = "
+        f"(SELECT id FROM job WHERE {condition} ORDER BY id LIMIT 1 FOR UPDATE) RETURNING id"
+    )
+
+
+def test_a_lease_that_counts_from_the_creation_repeats_a_job_of_a_backlog(rowlock):
+    claim = claim_where("NOT taken OR created < now() - interval '30 seconds'")
+    result = claiming_queue(rowlock, claim).assert_violated("only a fault repeats a job")
+    assert "40 s old when the workers start" in " ".join(result.report.split())
+
+
+def test_a_queue_may_expire_the_jobs_of_a_backlog(rowlock):
+    claim = claim_where("NOT taken AND created > now() - interval '30 seconds'")
+    result = claiming_queue(rowlock, claim).assert_no_violation()
+    assert "unless they are meant to expire" in " ".join(result.report.split())
+
+
+def test_listening_workers_find_several_jobs_at_once(rowlock):
+    # The worker handles only the first of the jobs that this takes.
+    claim = "UPDATE job SET taken = true WHERE NOT taken RETURNING id"
+    result = claiming_queue(rowlock, claim).assert_violated("no job is lost")
+    assert "episode 4 of series 1" in " ".join(result.report.split())
 
 
 def serializable_queue(rowlock, attempts):

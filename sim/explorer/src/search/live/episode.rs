@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::fault::{FaultKind, FaultTable, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
+use rowlock_model::note::Note;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, ErrorClass, Property, Value, work};
@@ -55,7 +56,8 @@ pub(super) enum Outcome {
     Lost(Quiet, Property),
     /// The process that adds the jobs does not finish.
     Blocked,
-    /// A fault has made that process fail halfway, so it is unknown whether its job exists.
+    /// A fault or the absence of the workers has made that process fail, and it is unknown whether its
+    /// job exists.
     JobInDoubt,
     /// Rowlock has stopped running a worker's program, for example because it has reached a limit.
     CutOff,
@@ -148,8 +150,8 @@ pub(super) struct Deployment {
     /// The longest time by which a worker's timer has fired after it was due, in microseconds.
     pub(super) lateness: i64,
     /// Whether a timer has fired later than the maximum delay allows, which is done to reach a
-    /// distant time in few steps. A violation after that is not reported, because the lateness may
-    /// have caused it.
+    /// distant time in few steps, or the workers have started that late for a [backlog](super::backlog). A
+    /// violation after that is not reported, because the lateness may have caused it.
     pub(super) exceeds_bounds: bool,
     /// For how long the workers are known to stay idle at the end of the last episode, in
     /// microseconds: the time from its last job, event or fault to the first timer that it did not
@@ -180,6 +182,8 @@ pub(super) struct Tally {
     /// A property whose violation was not reported, because timers had fired later than the maximum
     /// delay allows, which may have caused it.
     pub(super) discarded: Option<Property>,
+    /// Why the episode with a [backlog](super::backlog) could not be judged.
+    pub(super) backlog_gap: Option<Note>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(super) has_late_repetition: bool,
     /// The number of episodes that have ended with [`Outcome::JobInDoubt`].
@@ -224,11 +228,13 @@ pub(super) struct Episode<'a> {
     pub(super) fault: Option<Fault>,
     /// The time at which a worker starts [late](Fault::has_late_rival).
     pub(super) late_start: Option<i64>,
+    /// The [starts](Deployment::starts) that wait until the [backlog](super::backlog) is complete.
+    pub(super) withheld_starts: BTreeMap<usize, i64>,
     /// Whether a program that [runs once](Plan::runs_once) has failed because of a delay. A delay
     /// can make any program time out, so the rest of such a run is not checked.
     has_timed_out: bool,
-    /// The worker that runs alone until it has to wait. See [`Wakener::SamePlace`] and
-    /// [`Plan::is_race`].
+    /// The process that runs alone until it has to wait. See [`Wakener::SamePlace`],
+    /// [`Plan::is_race`] and [`Arrival::Together`].
     favored: Option<usize>,
     /// The number of jobs that earlier episodes have added.
     earlier_jobs: u32,
@@ -267,6 +273,14 @@ impl Deployment {
         let (_, due) = self.starts.iter_mut().rfind(|(at, _)| **at != paused)?;
         *due = global.db.now_micros() + fault.length - lead;
         Some(*due)
+    }
+
+    /// Returns the [age of the backlog](Plan::backlog_age) with which this run has begun, or else 0.
+    pub(super) fn backlog_age(&self) -> i64 {
+        self.plans
+            .first()
+            .and_then(|plan| plan.backlog_age)
+            .unwrap_or(0)
     }
 
     /// Returns the kind of the latest fault.
@@ -316,7 +330,12 @@ impl<'a> Episode<'a> {
             global.config.excused_jobs = u32::MAX;
         }
         tally.strike = Strike::Unreached;
+        let mut withheld_starts = BTreeMap::new();
+        if plan.backlog_age.is_some() {
+            withheld_starts.append(&mut deployment.starts);
+        }
         Episode {
+            withheld_starts,
             late_start: deployment.postpone_rival(global, plan),
             has_timed_out: false,
             favored: None,
@@ -355,7 +374,9 @@ impl<'a> Episode<'a> {
             if self.global.has_lost_worker() {
                 return Ok(Outcome::CutOff);
             }
-            if self.deployment.has_job_in_doubt() {
+            // The producer may need the tables that a worker creates when it starts.
+            let needs_workers = self.is_building_backlog() && self.deployment.submission.has_failed;
+            if needs_workers || self.deployment.has_job_in_doubt() {
                 return Ok(Outcome::JobInDoubt);
             }
             if self.has_timed_out {
@@ -371,6 +392,13 @@ impl<'a> Episode<'a> {
             }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
                 self.end_delay();
+            }
+            if self.is_within_batch() {
+                self.favored = self.favored.or(self.deployment.producer);
+                if self.can_add_job() {
+                    self.add_job()?;
+                    continue;
+                }
             }
             let mut enabled = self.enabled();
             let has_steps = !enabled.is_empty();
@@ -434,6 +462,12 @@ impl<'a> Episode<'a> {
         Ok(Outcome::TooLong)
     }
 
+    /// Returns whether the next job arrives together with the previous one of this episode.
+    fn is_within_batch(&self) -> bool {
+        self.deployment.jobs > self.earlier_jobs
+            && matches!(self.arrivals.front(), Some(Arrival::Together))
+    }
+
     pub(super) fn now(&self) -> i64 {
         self.global.db.now_micros()
     }
@@ -462,7 +496,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Returns whether a worker may have periodic statements left to send when time passes.
-    pub(super) fn has_backlog(&self) -> bool {
+    pub(super) fn has_missed_polls(&self) -> bool {
         self.deployment.is_busy || self.workers().any(|worker| self.is_catching_up(worker))
     }
 
@@ -547,7 +581,7 @@ impl<'a> Episode<'a> {
                 *left -= 1;
                 false
             }
-            Some(Arrival::After(_)) | None => false,
+            Some(Arrival::Together | Arrival::After(_)) | None => false,
         }
     }
 
@@ -632,7 +666,7 @@ impl<'a> Episode<'a> {
         let restarts = self.deployment.exited.iter().map(|worker| (*worker, soon));
         self.deployment.starts.extend(restarts);
         self.deployment.submission = Submission {
-            has_met_fault: self.has_lasting_fault(),
+            has_met_fault: self.has_lasting_fault() || self.is_building_backlog(),
             ..Submission::default()
         };
         self.deployment.evidence.note_arrival();

@@ -11,12 +11,14 @@
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
 //! * `disruption` carries out an outage or a shutdown. `claims` finds the jobs that a shutdown leaves
 //!   claimed, `doubts` the workers that may not have recovered, and `solo` tests each of those alone.
+//! * `backlog` lets jobs age before the workers start.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `profile` passes the places from the first series to the later ones.
 //! * `saved` repeats the episodes of a counterexample, and `plan_text` writes their plans as text.
 //! * `story` describes what happened in a counterexample.
 
+mod backlog;
 mod claims;
 mod disruption;
 mod doubts;
@@ -47,8 +49,8 @@ use rowlock_model::{Dialect, Property};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
 use self::plan::{
-    Arrival, FINAL_SETTLING, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, max_delay,
-    max_length,
+    Arrival, CONFIRMABLE_WAITS, FINAL_SETTLING, MILLISECOND, Moment, Plan, RACE_GATHERING,
+    SETTLING, Sampler, max_delay, max_length,
 };
 pub use self::profile::WorkerProfile;
 pub use self::saved::SavedEpisodes;
@@ -190,10 +192,11 @@ impl Failure {
         self.deployment.stall.filter(|_| self.wait_micros.is_some())
     }
 
-    /// Returns the kind of fault to which the failure is attributed. Late timers count as a delay,
-    /// unless the failure is known to persist with timers that fire on time.
+    /// Returns the kind of fault to which the failure is attributed. Late timers and a late start
+    /// of the workers count as a delay, unless a job is lost or repeated.
     fn fault(&self) -> Option<FaultKind> {
-        let is_late = self.deployment.lateness >= NOTABLE_LATENESS
+        let is_late = self.deployment.lateness.max(self.deployment.backlog_age())
+            >= NOTABLE_LATENESS
             && self.wait_micros.is_none()
             && !self.property.is_stated_as(ONLY_A_FAULT_REPEATS);
         let kind = self.deployment.last_kind();
@@ -206,7 +209,7 @@ enum Halt {
     Failed(Box<Failure>),
     /// The property is violated, but the episode is not counted. Its timers had fired later than
     /// the maximum delay allows, in order to skip a long wait, and that may have caused the
-    /// violation.
+    /// violation. The same applies to a job of a [backlog] that is never handled.
     Discarded(Property),
     /// The episode is not counted, because it is unknown whether its last job has been added.
     JobInDoubt,
@@ -324,6 +327,7 @@ impl<'a> SeriesRun<'a> {
         if has_violation {
             notes.extend(self.run.false_alarm_notes());
         } else {
+            notes.extend(tally.backlog_gap.take());
             notes.extend(self.run.pool_note());
             notes.extend(self.run.difference_notes());
             // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.
@@ -440,12 +444,13 @@ impl<'a> SeriesRun<'a> {
     /// finish.
     ///
     /// One episode lets the workers run for more than a simulated day. If a process adds the jobs, it
-    /// is the last, which reveals the late effects of earlier faults. Otherwise it is the first,
+    /// follows all faults, and reveals their late effects. Otherwise it is the first,
     /// which finds all the statements and events at which later faults can be injected.
     fn run_episodes(&mut self, series: Series, progress: &mut OnProgress<'_>) -> Result<(), Halt> {
         let end = work::spent().saturating_add(series.steps);
         let sampler = &mut Sampler::new(series.seed, series.number.into());
         let has_producer = self.deployment.producer.is_some();
+        let is_first = series.is_sweep && series.fault.is_none();
         let faultless = |sampler: &mut Sampler, jobs, settling| Plan {
             settling,
             ..Plan::orderly(sampler, jobs, None)
@@ -469,6 +474,12 @@ impl<'a> SeriesRun<'a> {
                 .handlers
                 .get_or_init(|| self.tally.handlers.clone());
             self.tally.handlers.extend(handlers);
+            if is_first {
+                // A worker that listens for notifications has so far found only one job at a time.
+                let mut batch = faultless(sampler, sweep::BATCH_JOBS, 0);
+                batch.arrivals.fill(Arrival::Together);
+                self.play(batch, progress)?;
+            }
         } else {
             self.play(faultless(sampler, 0, FINAL_SETTLING), progress)?;
             let mut processes = self.run.global.state.processes.iter();
@@ -498,7 +509,11 @@ impl<'a> SeriesRun<'a> {
             };
             self.play(last, progress)?;
         }
-        self.test_workers_alone()
+        self.test_workers_alone()?;
+        if is_first && self.run.global.has_contract() {
+            self.test_backlog(series.steps, sampler)?;
+        }
+        Ok(())
     }
 
     /// Spends `steps` on short episodes without a fault, in each of which the workers wake up together
@@ -523,7 +538,7 @@ impl<'a> SeriesRun<'a> {
             let plan = Plan {
                 is_disorderly: true,
                 is_race: true,
-                gathering: limit.min(2 * SECOND),
+                gathering: limit.min(RACE_GATHERING),
                 settling: 0,
                 ..Plan::orderly(sampler, 1, None)
             };
@@ -732,7 +747,9 @@ impl<'a> SeriesRun<'a> {
         let stopped = |reason: String| Err(Halt::stopped(reason));
         match episode.run(self.limits.depth as usize) {
             Ok(Outcome::Done) => Ok(()),
-            Ok(Outcome::Lost(quiet, property)) if quiet.exceeds_bounds && plan.solo.is_none() => {
+            Ok(Outcome::Lost(quiet, property))
+                if (quiet.exceeds_bounds && plan.solo.is_none()) || plan.backlog_age.is_some() =>
+            {
                 Err(Halt::Discarded(property))
             }
             Ok(Outcome::Lost(quiet, property)) => {
@@ -803,8 +820,8 @@ impl<'a> SeriesRun<'a> {
 
     /// Simplifies the failing run `found`, whose episodes have these `plans`. It tries the last
     /// episode without its fault, then runs with fewer episodes and jobs, and finally a shorter
-    /// pause or outage. A simpler run is accepted only if it violates the same property. Returns
-    /// `found` if none does.
+    /// pause, outage or wait of a backlog. A simpler run is accepted only if it violates the same
+    /// property. Returns `found` if none does.
     fn shrink(
         &mut self,
         mut found: Failure,
@@ -863,6 +880,16 @@ impl<'a> SeriesRun<'a> {
             for shorter in plans[at].fault.into_iter().flat_map(shorter_outages) {
                 plans[at].fault = Some(shorter);
                 if let Some(other) = self.failure_of(&plans, &found.property)? {
+                    found = other;
+                    break;
+                }
+            }
+        }
+        if found.deployment.backlog_age() > 0 {
+            for age in [0].into_iter().chain(CONFIRMABLE_WAITS) {
+                plans[0].backlog_age = Some(age);
+                let other = self.failure_of(&plans, &found.property)?;
+                if let Some(other) = other.filter(|other| other.delayed_job.is_none()) {
                     found = other;
                     break;
                 }

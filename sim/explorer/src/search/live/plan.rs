@@ -12,6 +12,7 @@ use crate::search::random::random_below;
 
 pub(super) const MILLISECOND: i64 = 1_000;
 pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
+pub(super) const HOUR: i64 = 3_600 * SECOND;
 
 /// For how long the workers keep running at least after a fault, in simulated microseconds. A worker
 /// that has crashed starts again within this time.
@@ -23,16 +24,24 @@ pub(super) const SETTLING: i64 = 90 * SECOND;
 
 /// For how long the workers keep running after the last job in the episodes that wait for leases to
 /// expire and for long jobs to end, in simulated microseconds.
-pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
+pub(super) const LONG_SETTLING: i64 = 2 * HOUR;
 
 /// For how long the workers keep running after the last job in one episode of each series, in
 /// simulated microseconds. This lets them pick up any work that earlier jobs and faults have left
 /// unfinished. It is longer than a lease of one day, even if timers fire late.
-pub(super) const FINAL_SETTLING: i64 = 24 * 3_600 * SECOND + LONG_SETTLING;
+pub(super) const FINAL_SETTLING: i64 = 24 * HOUR + LONG_SETTLING;
 
 /// The length of a quick restart of the database, in microseconds. A worker that exits in a long
 /// outage may survive this one, but without one of its tasks.
 pub(super) const BRIEF_OUTAGE: i64 = 5 * SECOND;
+
+/// The lengths to which an outage or the age of a backlog is shortened in a counterexample if possible,
+/// in microseconds. A confirmation can wait that long in real time.
+pub(super) const CONFIRMABLE_WAITS: [i64; 3] = [BRIEF_OUTAGE, 40 * SECOND, 115 * SECOND];
+
+/// The [gathering](Plan::gathering) with which workers whose polls have drifted apart claim together
+/// again, in microseconds.
+pub(super) const RACE_GATHERING: i64 = 2 * SECOND;
 
 /// The source of all random decisions.
 pub(super) struct Sampler(ChaCha8Rng);
@@ -69,7 +78,10 @@ impl Sampler {
 /// When a job arrives, counted from the previous one or from the start of the episode.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Arrival {
-    /// After this many microseconds.
+    /// Before any worker reacts to the previous job, even to its notification, unless the producer
+    /// has to wait in between.
+    Together,
+    /// After this many microseconds, once the workers are waiting.
     After(i64),
     /// During a statement of a worker, after the server has executed it but before the worker gets
     /// the reply. The number says how many statements are skipped first.
@@ -245,6 +257,9 @@ pub(super) struct Plan {
     pub(super) awaits_listeners: bool,
     /// The worker that must handle the job of this episode without the others.
     pub(super) solo: Option<Solo>,
+    /// If the jobs form a [backlog](super::backlog), the time between the last job and the start of
+    /// the workers, in microseconds.
+    pub(super) backlog_age: Option<i64>,
 }
 
 /// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual), and all later ones.
@@ -300,6 +315,7 @@ impl Plan {
             is_race: false,
             settling_steps: None,
             solo: None,
+            backlog_age: None,
         }
     }
 
@@ -319,7 +335,7 @@ impl Plan {
             0
         };
         let arrivals = Vec::from_iter((0..jobs).map(|_| match sampler.below(3) {
-            0 => Arrival::After(0),
+            0 => Arrival::Together,
             1 => Arrival::After(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND)),
             _ => Arrival::AtStatement(sampler.below(8)),
         }));
@@ -343,9 +359,8 @@ impl Plan {
             arrivals,
             fault,
             is_disorderly: sampler.chance(2, 3),
-            // Workers whose polls have drifted apart would otherwise never claim together again.
             gathering: if sampler.chance(1, 3) {
-                2 * SECOND
+                RACE_GATHERING
             } else {
                 50 * MILLISECOND
             },
@@ -357,6 +372,7 @@ impl Plan {
             is_race: false,
             settling_steps: None,
             solo: None,
+            backlog_age: None,
         }
     }
 }

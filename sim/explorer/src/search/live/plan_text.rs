@@ -81,6 +81,7 @@ fn injections() -> Vec<Injection> {
 impl Display for Arrival {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Arrival::Together => f.write_str("together"),
             Arrival::After(micros) => write!(f, "{micros}us"),
             Arrival::AtStatement(skipped) => write!(f, "#{skipped}"),
         }
@@ -93,6 +94,7 @@ impl FromStr for Arrival {
     fn from_str(text: &str) -> Result<Arrival, ParseIntError> {
         match text.strip_prefix('#') {
             Some(skipped) => skipped.parse().map(Arrival::AtStatement),
+            None if text == "together" => Ok(Arrival::Together),
             None => text.trim_end_matches("us").parse().map(Arrival::After),
         }
     }
@@ -114,6 +116,7 @@ impl Display for Plan {
             awaits_repetition,
             awaits_listeners,
             solo,
+            backlog_age,
         } = self;
         write!(
             f,
@@ -126,6 +129,9 @@ impl Display for Plan {
         )?;
         if let Some(Solo { worker, patience }) = solo {
             write!(f, " solo={worker} patience={patience}")?;
+        }
+        if let Some(age) = backlog_age {
+            write!(f, " backlog-age={age}")?;
         }
         fault.iter().try_for_each(|fault| write_fault(f, fault))
     }
@@ -204,6 +210,7 @@ impl FromStr for Plan {
             awaits_repetition: fields.get("awaits-repetition")?,
             awaits_listeners: fields.get("awaits-listeners")?,
             solo: solo.map(|(worker, patience)| Solo { worker, patience }),
+            backlog_age: fields.optional("backlog-age")?,
         })
     }
 }
@@ -234,6 +241,7 @@ mod tests {
                         patience: 5,
                     }),
                     settling_steps: is_odd.then_some(7),
+                    backlog_age: is_odd.then_some(9),
                     ..Plan::draw(
                         &mut sampler,
                         Some(kind),

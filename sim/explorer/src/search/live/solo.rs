@@ -13,13 +13,9 @@ use rowlock_model::schedule::{Choice, ProcessId};
 
 use super::doubts::Doubt;
 use super::episode::{Episode, Outcome};
-use super::plan::{BRIEF_OUTAGE, Fault, Plan, SECOND, SETTLING, SHORT_SETTLING, Sampler, Solo};
+use super::plan::{CONFIRMABLE_WAITS, Fault, Plan, SETTLING, SHORT_SETTLING, Sampler, Solo};
 use super::{Failure, Halt, SeriesRun};
 use crate::state::global::{PathAbort, Phase};
-
-/// The lengths to which the outage of a counterexample is shortened if possible, in microseconds. A
-/// confirmation can wait that long in real time.
-const SHORTER_OUTAGES: [i64; 3] = [BRIEF_OUTAGE, 40 * SECOND, 115 * SECOND];
 
 const NO_BUDGET: &str = "the budget has run out";
 
@@ -27,7 +23,7 @@ const NO_BUDGET: &str = "the budget has run out";
 pub(super) fn shorter_outages(fault: Fault) -> impl Iterator<Item = Fault> {
     let is_shorter =
         move |length: &i64| fault.injection.kind() == FaultKind::Outage && *length < fault.length;
-    SHORTER_OUTAGES
+    CONFIRMABLE_WAITS
         .into_iter()
         .filter(is_shorter)
         .map(move |length| Fault { length, ..fault })

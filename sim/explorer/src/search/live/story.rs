@@ -206,6 +206,12 @@ pub(super) fn tell(
     } else {
         text += "this run has no fault";
     }
+    if let age @ 1.. = failure.deployment.backlog_age() {
+        text += &format!(
+            ", but its jobs are {} old when the workers start",
+            duration(age)
+        );
+    }
     let lateness = failure.deployment.lateness;
     if lateness >= NOTABLE_LATENESS {
         text += &format!(", and timers fire up to {} late", duration(lateness));

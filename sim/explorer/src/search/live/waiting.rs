@@ -17,11 +17,9 @@ use rowlock_model::{Property, work};
 
 use super::episode::{Episode, Outcome};
 use super::places::{self, PlaceKind};
-use super::plan::{Arrival, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, max_delay};
+use super::plan::{Arrival, HOUR, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, max_delay};
 use super::sweep::Strike;
 use crate::state::global::PathAbort;
-
-const HOUR: i64 = 3_600 * SECOND;
 
 /// The simulated time without a new job, fault or event after which an unfinished job is considered
 /// lost, in microseconds.
@@ -311,11 +309,16 @@ impl Episode<'_> {
         if self.late_start.take_if(|due| *due <= now).is_some() && !self.plan.runs_once {
             self.waiting.note_progress(now);
         }
-        if self.strike_while_waiting()? || self.begin_due_stage()? || self.crash_others()? {
+        if self.strike_while_waiting()?
+            || self.begin_due_stage()?
+            || self.crash_others()?
+            || self.release_backlog()?
+        {
             return Ok(None);
         }
         let arrival = self.arrivals.front().filter(|_| self.can_add_job());
         let arrival = arrival.map(|arrival| match *arrival {
+            Arrival::Together => self.last_arrival,
             Arrival::After(micros) => self.last_arrival + micros,
             Arrival::AtStatement(_) => self.last_arrival + ARRIVAL_PATIENCE,
         });
@@ -409,14 +412,14 @@ impl Episode<'_> {
     }
 
     /// Records that a [step of a recovery](Self::step_of_recovery) is taken. [Yielding](Waiting::must_yield)
-    /// is not enough if a worker has a backlog of missed polls, so a new write then counts as doubtful.
+    /// is not enough if a worker has to catch up on missed polls, so a new write then counts as doubtful.
     pub(super) fn note_step_of_recovery(&mut self, step: (u64, PlaceKind)) {
         self.deployment.has_doubtful_recovery |= self.waiting.must_yield(step)
             && step.1 == PlaceKind::Write
             && self.waiting.has_periodic_write
             && !self.deployment.doubts.workers.is_empty()
             && self.outage.is_none()
-            && self.has_backlog();
+            && self.has_missed_polls();
         self.waiting.routine.insert(step);
     }
 
