@@ -1,7 +1,7 @@
 //! Source files, locations in them, and errors reported at those locations.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_model::call_stack::{Mention, StackFrame};
-use rowlock_model::redact::{self, Secrets};
+use rowlock_model::redact;
 
 use crate::files::Project;
 
@@ -187,34 +187,42 @@ const CONTEXT_LINES: u32 = 3;
 /// The number of characters of a line that an excerpt keeps. Generated code has very long lines.
 const LINE_CHARS_MAX: usize = 240;
 
-/// The source files that frames have quoted. Every statement of every run has several frames, and masking
-/// their files each time would take longer than the runs.
-#[derive(Default)]
-struct MaskedFiles {
-    /// The secrets that have been masked.
-    secrets: Arc<Secrets>,
-    /// The text of each file, with its masked form unless that is out of date.
-    texts: BTreeMap<String, Option<Arc<str>>>,
-}
+/// The lines on each side of a frame's line that are searched for new secrets. There are more than in
+/// an excerpt, because a secret can span several lines.
+const WATCHED_LINES: usize = 16;
 
-impl MaskedFiles {
-    fn mask(&mut self, text: &str) -> Arc<str> {
-        if !self.texts.contains_key(text) {
-            // The name that identifies a secret can be outside the excerpt.
-            redact::remember(|secrets| secrets.add_code(text));
-        }
-        let known = redact::known();
-        if !Arc::ptr_eq(&known, &self.secrets) && known != self.secrets {
-            self.texts.values_mut().for_each(|masked| *masked = None);
-        }
-        self.secrets = known;
-        let masked = self.texts.entry(text.to_owned()).or_default();
-        Arc::clone(masked.get_or_insert_with(|| self.secrets.mask(text).into()))
-    }
+/// A source file that frames have quoted. Every statement of every run has several frames, and masking
+/// their whole files each time would take longer than the runs.
+#[derive(Default)]
+struct MaskedFile {
+    text: Arc<str>,
+    /// The masked surroundings of each quoted line. A new secret changes them, which shows that `text`
+    /// is out of date.
+    passages: BTreeSet<String>,
 }
 
 thread_local! {
-    static MASKED_FILES: RefCell<MaskedFiles> = RefCell::default();
+    /// The quoted files, by their unmasked text.
+    static MASKED_FILES: RefCell<BTreeMap<String, MaskedFile>> = RefCell::default();
+}
+
+/// Returns the text of a source file, in which at least the secrets near `line` are masked.
+fn mask_near(text: &str, line: u32) -> Arc<str> {
+    MASKED_FILES.with_borrow_mut(|files| {
+        let file = files.entry(text.to_owned()).or_insert_with(|| {
+            // The name that identifies a secret can be outside the excerpt.
+            redact::remember(|secrets| secrets.add_code(text));
+            MaskedFile::default()
+        });
+        let lines = text
+            .split_inclusive('\n')
+            .skip((line as usize).saturating_sub(WATCHED_LINES + 1));
+        let passage = String::from_iter(lines.take(2 * WATCHED_LINES + 1));
+        if file.passages.insert(redact::mask(&passage)) {
+            file.text = redact::mask(text).into();
+        }
+        Arc::clone(&file.text)
+    })
 }
 
 /// Returns the frame for a line of `text`, which is the content of the file at `path`. Lines are
@@ -225,7 +233,7 @@ pub fn source_frame(
     line: u32,
     function: Option<String>,
 ) -> Option<StackFrame> {
-    let text = MASKED_FILES.with_borrow_mut(|files| files.mask(text));
+    let text = mask_near(text, line);
     let excerpt: Vec<(u32, String)> = (1..)
         .zip(text.lines())
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
@@ -294,7 +302,7 @@ mod tests {
     #[test]
     fn an_excerpt_hides_a_secret_that_became_known_after_its_file_was_first_quoted() {
         let secret = "k8Fq2LmZ7xWp4RtV";
-        let text = format!("send('{secret}')");
+        let text = format!("send('{secret}-Zk9qPw7Lm')");
         let line = || {
             let mut frame = source_frame("a.py".to_owned(), &text, 1, None).unwrap();
             frame.excerpt.remove(0).1
@@ -302,5 +310,24 @@ mod tests {
         assert_eq!(line(), text);
         redact::remember(|secrets| secrets.add_field("password", secret));
         assert!(!line().contains(secret));
+        redact::remember(|secrets| secrets.add_field("password", &format!("{secret}-Zk9qPw7Lm")));
+        assert!(!line().contains("Zk9qPw7Lm"));
+    }
+
+    /// While another reference exists, `redact::remember` has to copy all secrets.
+    #[test]
+    fn quoting_a_file_keeps_no_reference_to_the_secrets() {
+        source_frame("a.py".to_owned(), "send()", 1, None).unwrap();
+        let secrets = Arc::downgrade(&redact::known());
+        redact::remember(|_| ());
+        // Another test may be using them for a moment.
+        let start = std::time::Instant::now();
+        while secrets.strong_count() > 0 {
+            assert!(
+                start.elapsed().as_secs() < 60,
+                "the old secrets are still in use"
+            );
+            std::thread::yield_now();
+        }
     }
 }
