@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rowlock_model::finding::{Finding, Subject};
+use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_reports::scan::{
     AbsentLock, Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
@@ -334,9 +334,18 @@ fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
         let is_milder = old.kind.is_violation() && !finding.kind.is_violation();
         old.kind == finding.kind || (is_milder && !harm.is_empty())
     };
+    // An overwrite lists the columns whose values vary between runs, which no violation can list. A
+    // column that depends on the clock may seem to vary in only one of two scans. The same write is
+    // then a lost update of that column in one scan, and an overwrite of further columns in the other.
+    let hides = |old: &Finding, subject: &Subject| {
+        let mut shared = old.subjects.intersection(&finding.subjects);
+        finding.kind == FindingKind::Overwrite
+            && shared.any(|other| other.table() == subject.table())
+    };
     // A surplus row and a wrong counter in the same table are two different harms of one kind.
     let has_subject = |old: &Finding, subject: &Subject| {
-        old.subjects.contains(subject) || (old.kind != finding.kind && old.includes(subject))
+        old.subjects.contains(subject)
+            || (old.kind != finding.kind && (old.includes(subject) || hides(old, subject)))
     };
     let base = Vec::from_iter(base.iter().filter(is_as_severe));
     !base.is_empty()
@@ -536,6 +545,9 @@ mod tests {
             ("a+b lost n", "b+a lost n", Age::Old),
             ("a+b lost n", "a lost n", Age::Old),
             ("a error n", "a twice n", Age::Old),
+            ("a overwrite n m", "a lost n", Age::Old),
+            ("a overwrite m", "a lost n", Age::New),
+            ("a overwrite n m", "a overwrite n", Age::New),
             ("a lost n m", "a lost n", Age::New),
             ("a lost n", "a overwrite n", Age::New),
             ("a lost n", "b lost n?", Age::New),
