@@ -1,7 +1,7 @@
 //! Source files, locations in them, and errors reported at those locations.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::ops::Range;
@@ -187,18 +187,14 @@ const CONTEXT_LINES: u32 = 3;
 /// The number of characters of a line that an excerpt keeps. Generated code has very long lines.
 const LINE_CHARS_MAX: usize = 240;
 
-/// The lines on each side of a frame's line that are searched for new secrets. There are more than in
-/// an excerpt, because a secret can span several lines.
-const WATCHED_LINES: usize = 16;
-
 /// A source file that frames have quoted. Every statement of every run has several frames, and masking
 /// their whole files each time would take longer than the runs.
 #[derive(Default)]
 struct MaskedFile {
     text: Arc<str>,
-    /// The masked surroundings of each quoted line. A new secret changes them, which shows that `text`
-    /// is out of date.
-    passages: BTreeSet<String>,
+    /// The version of the secrets that are masked in `text`. A reference to the secrets themselves would
+    /// make [`redact::remember`] copy all of them.
+    version: Option<usize>,
 }
 
 thread_local! {
@@ -206,20 +202,19 @@ thread_local! {
     static MASKED_FILES: RefCell<BTreeMap<String, MaskedFile>> = RefCell::default();
 }
 
-/// Returns the text of a source file, in which at least the secrets near `line` are masked.
-fn mask_near(text: &str, line: u32) -> Arc<str> {
+/// Returns the text of a source file with its secrets masked.
+fn mask_file(text: &str) -> Arc<str> {
     MASKED_FILES.with_borrow_mut(|files| {
         let file = files.entry(text.to_owned()).or_insert_with(|| {
             // The name that identifies a secret can be outside the excerpt.
             redact::remember(|secrets| secrets.add_code(text));
             MaskedFile::default()
         });
-        let lines = text
-            .split_inclusive('\n')
-            .skip((line as usize).saturating_sub(WATCHED_LINES + 1));
-        let passage = String::from_iter(lines.take(2 * WATCHED_LINES + 1));
-        if file.passages.insert(redact::mask(&passage)) {
-            file.text = redact::mask(text).into();
+        let secrets = redact::known();
+        let version = Some(secrets.version());
+        if file.version != version {
+            let text = secrets.mask(text).into();
+            *file = MaskedFile { text, version };
         }
         Arc::clone(&file.text)
     })
@@ -233,7 +228,7 @@ pub fn source_frame(
     line: u32,
     function: Option<String>,
 ) -> Option<StackFrame> {
-    let text = mask_near(text, line);
+    let text = mask_file(text);
     let excerpt: Vec<(u32, String)> = (1..)
         .zip(text.lines())
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
@@ -314,20 +309,16 @@ mod tests {
         assert!(!line().contains("Zk9qPw7Lm"));
     }
 
-    /// While another reference exists, `redact::remember` has to copy all secrets.
     #[test]
-    fn quoting_a_file_keeps_no_reference_to_the_secrets() {
-        source_frame("a.py".to_owned(), "send()", 1, None).unwrap();
-        let secrets = Arc::downgrade(&redact::known());
-        redact::remember(|_| ());
-        // Another test may be using them for a moment.
-        let start = std::time::Instant::now();
-        while secrets.strong_count() > 0 {
-            assert!(
-                start.elapsed().as_secs() < 60,
-                "the old secrets are still in use"
-            );
-            std::thread::yield_now();
-        }
+    fn an_excerpt_hides_a_later_secret_that_has_many_more_lines_than_the_excerpt() {
+        let secret = String::from_iter((0..50).map(|line| format!("q7Zp{line}Lw\n")));
+        let text = format!("send('''{secret}''')");
+        let shows_secret = || {
+            let frame = source_frame("a.py".to_owned(), &text, 1, None).unwrap();
+            frame.excerpt.iter().any(|(_, line)| line.contains("q7Zp"))
+        };
+        assert!(shows_secret());
+        redact::remember(|secrets| *secrets = std::mem::take(secrets).with(&secret));
+        assert!(!shows_secret());
     }
 }

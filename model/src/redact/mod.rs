@@ -134,6 +134,12 @@ impl Secrets {
         Secrets::default()
     }
 
+    /// Returns a number that grows whenever a secret is added. A text that was masked earlier need not
+    /// be masked again while this number is the same.
+    pub fn version(&self) -> usize {
+        self.values.len() + self.phrases.len()
+    }
+
     /// Adds a secret. Values shorter than four bytes are ignored.
     #[must_use]
     pub fn with(mut self, value: &str) -> Secrets {
