@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::lines::{Atom, Cell, Line, Place, Source};
-use crate::volatility::{Treatment, Volatility};
+use crate::outcome::Sample;
+use crate::volatility::{TOLERANCE_FACTOR, Treatment, Volatility};
 
 /// The number of rounds of color refinement (Weisfeiler and Leman, 1968), the algorithm that
 /// replaces each generated key by a hash of the rows in which it occurs. Each round follows
@@ -39,6 +40,10 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
+/// The least difference in timing that the tolerance of a varying number covers, in microseconds.
+/// Repetitions of a run on a real clock differ by a millisecond or more.
+const TOLERATED_JITTER_MICROS: f64 = 1e3 * TOLERANCE_FACTOR;
+
 /// The reference points for values that are compared with a tolerance: timestamps, and numbers that
 /// vary slightly.
 ///
@@ -50,6 +55,8 @@ fn hash(value: impl Hash) -> u64 {
 pub(crate) struct Anchors {
     times: Vec<f64>,
     numbers: BTreeMap<Place, Vec<f64>>,
+    /// See [`Volatility::steps`].
+    steps: BTreeMap<Place, f64>,
 }
 
 /// Returns the anchor that is closest to `value`, if one is within the tolerance.
@@ -68,14 +75,11 @@ impl Anchors {
         !self.times.is_empty()
     }
 
-    /// Chooses the reference points for approximate comparison. `lines` are the changes of the
-    /// serial runs, in the order in which those ran. Each timestamp or approximate number becomes
-    /// an anchor unless it is within the tolerance of an earlier one.
-    pub(crate) fn new<'a>(
-        lines: impl Iterator<Item = &'a Line> + Clone,
-        volatility: &Volatility,
-        time_tolerance: f64,
-    ) -> Anchors {
+    /// Chooses the reference points for approximate comparison. `samples` are the serial runs, in the
+    /// order in which they ran. Each timestamp or approximate number becomes an anchor unless it is
+    /// within the tolerance of an earlier one.
+    pub(crate) fn new(samples: &[Sample], volatility: &Volatility, time_tolerance: f64) -> Anchors {
+        let lines = samples.iter().flat_map(|sample| &sample.lines);
         let removed = lines.clone().filter(|line| line.sign < 0);
         let old = BTreeSet::from_iter(removed.flat_map(Line::atoms).map(|(_, atom)| atom));
         // Process the timestamps of the initial rows last. Otherwise, one from a few seconds before
@@ -83,7 +87,10 @@ impl Anchors {
         // later runs would be too far from it and so would compare as different.
         let mut atoms = Vec::from_iter(lines.flat_map(Line::atoms));
         atoms.sort_by_key(|(_, atom)| matches!(atom, Atom::Time(_)) && old.contains(atom));
-        let mut all = Anchors::default();
+        let mut all = Anchors {
+            steps: volatility.steps(samples),
+            ..Anchors::default()
+        };
         for placed in atoms {
             let (anchors, value, tolerance) = match (&placed.1, volatility.treatment(placed)) {
                 (Atom::Time(micros), _) => (&mut all.times, *micros as f64, time_tolerance),
@@ -108,6 +115,8 @@ pub(crate) struct Canonicalizer<'a> {
     pub(crate) anchors: &'a Anchors,
     /// The distance up to which two times are equal, in microseconds.
     pub(crate) time_tolerance: f64,
+    /// How long the run has taken.
+    pub(crate) duration_micros: i64,
     /// Whether the clock has jumped forward during the run, as after a long pause of a process. All
     /// timestamps within the tolerance then count as one value, and numbers that are computed from
     /// the time are ignored.
@@ -115,6 +124,17 @@ pub(crate) struct Canonicalizer<'a> {
 }
 
 impl Canonicalizer<'_> {
+    /// Returns how far the passing of time may have moved a number at `place` during the run, given the
+    /// `tolerance` for its variation between serial runs. For example, a token bucket refills during the
+    /// pauses of a concurrent run, which the serial runs lack.
+    ///
+    /// The result is at most half of the smallest change that a process makes, so it hides no lost update.
+    fn drift(&self, place: &Place, tolerance: f64) -> f64 {
+        let drift = tolerance * self.duration_micros as f64 / TOLERATED_JITTER_MICROS;
+        let step = self.anchors.steps.get(place);
+        step.map_or(0.0, |step| drift.min(step / 2.0))
+    }
+
     /// Hashes one [`Atom`] (a number, word, time or UUID) together with its location. All generated
     /// values at one location get the same hash. A timestamp or an approximate number is hashed as
     /// the nearest value from the serial runs, if one is within the tolerance.
@@ -142,6 +162,7 @@ impl Canonicalizer<'_> {
             (_, Treatment::Exact) => hash(atom),
             (_, Treatment::Approximate(tolerance)) => {
                 let anchors = self.anchors.numbers.get(place).map_or(&[][..], |a| a);
+                let tolerance = tolerance.max(self.drift(place, tolerance));
                 snap(anchors, atom.number().unwrap_or_default(), tolerance)
             }
             (_, Treatment::Renamed(_)) => 0,

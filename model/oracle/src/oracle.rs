@@ -219,8 +219,7 @@ impl Oracle {
             runs().map(|run| run.start_micros).min().unwrap_or(0),
             runs().map(|run| run.end_micros).max().unwrap_or(0),
         );
-        let lines = samples.iter().flat_map(|sample| &sample.lines);
-        let anchors = Anchors::new(lines, &volatility, time_tolerance(period));
+        let anchors = Anchors::new(&samples, &volatility, time_tolerance(period));
         let mut oracle = Oracle {
             ignored,
             undisturbed_samples: samples.len(),
@@ -265,6 +264,7 @@ impl Oracle {
                 self.mask_variations(Some(&serial.order), &[lines]);
             }
         }
+        self.anchors = Anchors::new(&self.samples, &self.volatility, time_tolerance(self.period));
         self.refreshed()
     }
 
@@ -296,8 +296,7 @@ impl Oracle {
         let samples = Vec::from_iter(serial.iter().map(sample));
         self.volatility.compare_samples(&samples);
         self.samples.extend(samples);
-        let lines = self.samples.iter().flat_map(|sample| &sample.lines);
-        self.anchors = Anchors::new(lines, &self.volatility, time_tolerance(self.period));
+        self.anchors = Anchors::new(&self.samples, &self.volatility, time_tolerance(self.period));
         self.refreshed()
     }
 
@@ -592,6 +591,7 @@ impl Oracle {
             volatility: &self.volatility,
             anchors: &self.anchors,
             time_tolerance: time_tolerance((start.min(self.period.0), end.max(self.period.1))),
+            duration_micros: end - start,
             erases_times: self.erases_times,
         }
     }

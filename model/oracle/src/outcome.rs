@@ -113,6 +113,17 @@ pub(crate) struct Sample {
     pub(crate) outcome: Outcome,
 }
 
+/// Returns each sample with the earlier states of its run, from the initial one onward. For the order A,
+/// B, those are the states after nothing and after A. `samples` must list each order after its prefixes.
+pub(crate) fn with_prefixes(samples: &[Sample]) -> impl Iterator<Item = (&Sample, Vec<&Sample>)> {
+    samples.iter().scan(Vec::new(), |states, sample| {
+        states.truncate(sample.order.len());
+        let prefixes = states.clone();
+        states.push(sample);
+        Some((sample, prefixes))
+    })
+}
+
 impl Sample {
     /// Converts a serial run. `lines` are the changed rows, effects and answers that have already
     /// been extracted from that run.

@@ -12,7 +12,7 @@ use rowlock_model::finding::Subject;
 
 use crate::form::Canonicalizer;
 use crate::lines::{Atom, Cell, Line, Place, Source};
-use crate::outcome::Sample;
+use crate::outcome::{Sample, with_prefixes};
 
 /// The tolerance for the coarseness of a program's clock, in microseconds. Two of its readings can
 /// be this much further apart than the time that has really elapsed.
@@ -57,18 +57,13 @@ fn new_cells(sample: &Sample) -> impl Iterator<Item = (&Line, &Cell)> {
 /// - A process stores a random value and [also returns it to its client](handed_out_values).
 pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet<Column> {
     let mut columns = BTreeSet::new();
-    // The samples list each order after its prefixes. The latest sample of each shorter length is
-    // therefore an earlier state of this sample's run.
-    let mut prefixes: Vec<&Sample> = Vec::new();
-    for sample in samples {
-        prefixes.truncate(sample.order.len());
+    for (sample, prefixes) in with_prefixes(samples) {
         if let [.., before, previous] = prefixes[..] {
             let elapsed = sample.duration_micros - before.duration_micros;
             columns.extend(replaced_tokens(previous, sample, forms));
             columns.extend(pushed_times(previous, sample, elapsed));
         }
         columns.extend(handed_out_values(sample, forms));
-        prefixes.push(sample);
     }
     columns
 }

@@ -34,13 +34,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::draws::{self, Drawn};
 use crate::form::count;
 use crate::lines::{Atom, Line, Place, looks_generated};
-use crate::outcome::Sample;
+use crate::outcome::{Sample, with_prefixes};
 use crate::varying::VARIES;
 
 /// Determines the tolerance for a fraction that varies between runs, such as a token bucket that
 /// refills with time. The tolerance is this multiple of the change that was seen when a serial run
 /// was repeated.
-const TOLERANCE_FACTOR: f64 = 4.0;
+pub(crate) const TOLERANCE_FACTOR: f64 = 4.0;
 
 /// The relative tolerance for floating-point numbers. A sum of such numbers depends slightly on the
 /// order of its terms, which concurrency can change.
@@ -309,6 +309,35 @@ impl Volatility {
 
     pub(crate) fn has_tolerances(&self) -> bool {
         !self.tolerances.is_empty()
+    }
+
+    /// Returns the *step* of each location whose fractions vary between serial runs. That is the least
+    /// amount, beyond that variation, by which a process changes a number there. For example, a rate
+    /// limiter that goes from 5 to 4.001 and then to 3.002 has the step 0.999.
+    pub(crate) fn steps(&self, samples: &[Sample]) -> BTreeMap<Place, f64> {
+        let step_at = |place: &Place, tolerance: f64| {
+            let values = |sample: &Sample, is_added: bool| -> Vec<f64> {
+                let lines = sample.lines.iter().filter(|l| (l.sign > 0) == is_added);
+                let atoms = lines.flat_map(Line::atoms).filter(|(at, _)| at == place);
+                atoms.filter_map(|(_, atom)| atom.number()).collect()
+            };
+            let mut changes = Vec::new();
+            for (sample, prefixes) in with_prefixes(samples) {
+                let mut old = values(sample, false);
+                if let Some(prefix) = prefixes.last() {
+                    old.extend(values(prefix, true));
+                }
+                for new in values(sample, true).iter().filter(|n| !old.contains(n)) {
+                    changes.extend(old.iter().map(|old| (new - old).abs()));
+                }
+            }
+            changes.retain(|change| *change > tolerance);
+            changes.into_iter().min_by(f64::total_cmp)
+        };
+        let varying = self.tolerances.iter();
+        varying
+            .filter_map(|(place, tolerance)| Some((place.clone(), step_at(place, *tolerance)?)))
+            .collect()
     }
 
     /// Increases the tolerance of each location with varying fractions, so that it covers the

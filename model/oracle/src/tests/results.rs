@@ -1592,3 +1592,28 @@ fn rows_that_have_exchanged_their_values_differ_in_those_and_not_in_their_keys()
     let subjects = judgment.finding.subjects.iter().map(ToString::to_string);
     assert_eq!(Vec::from_iter(subjects), ["t.n"]);
 }
+
+#[test]
+fn a_bucket_that_refills_during_a_pause_is_not_a_lost_update() {
+    const TAKE: &str = "UPDATE bucket => POST /login 200";
+    let rows = |tokens: &str| format!("bucket(id,tokens): 1,{tokens}");
+    // The first request either creates the bucket or finds it full.
+    for initial in ["bucket(id,tokens):", &rows("5.0")] {
+        let passes = |repeated, concurrent| {
+            let program = Program::new(initial, [(&*rows("4.0"), TAKE), (&*rows("3.002"), TAKE)])
+                .perturbed(&rows(repeated), [TAKE; 2]);
+            let mut run = program.run(&rows(concurrent), &[TAKE; 2]);
+            run.end_micros += 1_000_000;
+            detail(&program.oracle(), &run).is_none()
+        };
+        // The request that read the clock first may write last, and then computes a negative refill.
+        assert!(passes("3.003", "3.25") && passes("3.003", "2.9"));
+        for wrong in ["4.0", "4.25", "3.9", "2.1"] {
+            assert!(!passes("3.003", wrong), "{wrong}");
+        }
+        // A bucket that refills this slowly cannot gain so much in a second, so it was refilled twice.
+        assert!(!passes("3.002001", "3.25"));
+        // A number that is the same in all serial runs is still compared exactly.
+        assert!(!passes("3.002", "3.25"));
+    }
+}
