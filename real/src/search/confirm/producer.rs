@@ -20,9 +20,9 @@ pub(super) fn with_constants(sql: &str, args: &[Value], dialect: Dialect) -> Str
         return text;
     };
     let is_list_item = |at: usize| {
-        let bytes = statement.bytes(at..at + 2);
-        sql[..bytes.start].trim_end().ends_with(['(', ','])
-            && sql[bytes.end..].trim_start().starts_with([')', ','])
+        let delimits =
+            |at, bracket| statement.is_symbol(at, bracket) || statement.is_symbol(at, ',');
+        at > 0 && delimits(at - 1, '(') && delimits(at + 2, ')')
     };
     let constant_at = |at: usize| {
         let number: usize = statement.text(at..at + 2).strip_prefix('$')?.parse().ok()?;
