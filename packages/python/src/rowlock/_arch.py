@@ -5,6 +5,7 @@ import os
 import struct
 
 _IS_ARM64 = os.uname().machine == "aarch64"
+_LIBC = ctypes.CDLL(None, use_errno=True)
 
 # The number of each system call of Linux on x86-64 and on ARM64, or None if the call is missing.
 _NUMBERS = {
@@ -35,7 +36,7 @@ VDSO_PREFIX = "__kernel_" if _IS_ARM64 else "__vdso_"
 def system_call(name: str, *arguments: int) -> int:
     """Makes a system call of Linux, and returns its result. Raises `OSError` if the call fails."""
     padded = (SYSTEM_CALLS[name], *arguments, 0, 0, 0)
-    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, padded))
+    result: int = _LIBC.syscall(*map(ctypes.c_long, padded))
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
