@@ -39,6 +39,6 @@ functions = {
     for fix in ("", " --fix")
 }
 with ForkServer(Path(sys.argv[1]), functions, hooks=()) as server:
-    result = server.run(sys.argv[2:], Path.cwd())
+    result = server.run(sys.argv[2:], Path.cwd(), sys.stdin.buffer)
 print(result.stdout, result.stderr, sep="", end="")
 sys.exit(result.returncode)
