@@ -30,7 +30,7 @@ def test_a_statement_that_no_other_process_can_see_can_time_out(rowlock):
 
 
 def take_lease():
-    """Takes a lease of 30 seconds by its own clock, and then records whether that is still valid."""
+    """Takes a lease of 30 seconds by its own clock, and records whether it is still valid."""
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
         end = datetime.now(timezone.utc) + timedelta(seconds=30)
         db.execute("UPDATE lease SET until = %s", [end])
@@ -44,7 +44,7 @@ def test_the_first_statement_of_a_program_can_arrive_after_its_own_deadline(rowl
 
 
 def work_under_lease():
-    """Sends a statement that counts as slow after 0.5 s, and gives up if no reply is there after 1 s."""
+    """Sends a statement that counts as slow after 0.5 s, and gives up on a reply after 1 s."""
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
         db.execute("UPDATE lease SET until = now() + interval '2 seconds'")
         db.pgconn.send_query(b"UPDATE lease SET is_lost = until < now()")
