@@ -58,6 +58,7 @@ def install() -> None:
                 _watch_calls(sys.modules[name])
                 _watch_records(sys.modules[name])
                 _watch_patches(sys.modules[name])
+                _stabilize_repr(sys.modules[name])
             except AttributeError:
                 session.notes.add(
                     f"The scan does not support this version of `{name}`, so it cannot notice that "
@@ -136,6 +137,22 @@ def _watch_patches(module: ModuleType) -> None:
         return mock
 
     module._patch.__enter__ = enter
+
+
+def _stabilize_repr(module: ModuleType) -> None:
+    """Makes the text of a mock the same in all forks, because a request may store that text.
+
+    The text has the address of the mock, as in ``<Mock name='get().status' id='140'>``. Each fork
+    may create a child mock at another address, so this shows that of the outermost ancestor.
+    """
+    original = module.NonCallableMock.__repr__
+
+    @functools.wraps(original)
+    def stable_repr(mock: Any) -> str:
+        text: str = original(mock)
+        return text.replace(str(id(mock)), str(id(_lineage(mock)[-1])))
+
+    module.NonCallableMock.__repr__ = stable_repr
 
 
 def _target(patch: Any) -> str:
