@@ -51,3 +51,13 @@ def test_a_failure_is_tried_first_but_proves_nothing(database, tmp_path, monkeyp
     monkeypatch.setenv(*variable.split("=", 1))
     with pytest.raises(AssertionError, match="found incomplete"):
         new_run(tmp_path, database, True).assert_holds()
+
+
+def test_the_report_says_that_a_file_was_overwritten(tmp_path, monkeypatch):
+    monkeypatch.delenv("ROWLOCK_REGRESSIONS")
+    for is_replaced in [False, True]:
+        with pytest.raises(AssertionError, match="this order is saved in") as failure:
+            new_run(tmp_path, "sim:postgres", False).assert_holds()
+        assert ("replaces the order" in " ".join(str(failure.value).split())) == is_replaced
+        [file] = (tmp_path / "rowlock-regressions").iterdir()
+        file.write_text("an order that no longer applies")

@@ -388,8 +388,15 @@ fn setup_script(selected: &SelectedCase<'_>, found: &Exploration) -> Option<Stri
 fn write_regression(path: &Path, order: &ScheduleFile) -> String {
     let text = outline::of(order, &redact::known()).to_string();
     let shown = path.display();
+    let loss = if path.exists() {
+        "; it replaces the order of an earlier failure"
+    } else {
+        ""
+    };
     match file::replace(path, text.as_bytes(), Access::Default) {
-        Ok(()) => format!("this order is saved in {shown}, which later runs of the test try first"),
+        Ok(()) => {
+            format!("this order is saved in {shown}, which later runs of the test try first{loss}")
+        }
         Err(error) => format!("the regression file {shown} could not be written: {error}"),
     }
 }
