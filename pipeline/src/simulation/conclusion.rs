@@ -100,6 +100,8 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
     };
     if let CaseOutcome::Done(found, notes) = &mut result.outcome {
         found.counts.program_runs = runs;
+        // More steps cannot help a check that has run out of time.
+        let unfinished = unfinished.filter(|_| interruption.is_none());
         if let Some(reason) = interruption.filter(|_| found.verdict.is_clean_sample()) {
             found.verdict = Verdict::stopped(reason);
         }
@@ -254,9 +256,11 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
         _ => false,
     };
     if is_shown {
-        found
-            .notes
-            .extend(fault_table::advice_on_violations(&table, &case.bounds));
+        if let Some(violation) = found.verdict.violation() {
+            let advice =
+                fault_table::advice_on_violations(&table, &violation.property, &case.bounds);
+            found.notes.extend(advice);
+        }
         found.faults = table;
     }
 }
@@ -334,6 +338,19 @@ mod tests {
             headline(QUEUE, sampled(unfinished(), 1)),
             "no violation: with a delay, each job is handled once"
         );
+    }
+
+    #[test]
+    fn a_larger_budget_is_not_advised_after_a_time_limit() {
+        let advises_budget = |interruption| {
+            let mut stages = sampled(searched(Verdict::Holds, Leftover::budget()), 1);
+            stages.interruption = interruption;
+            let result = conclude(&case(""), stages);
+            let mut notes = result.found().unwrap().notes.iter();
+            notes.any(|note| note.to_string().contains("to search further"))
+        };
+        assert!(advises_budget(None));
+        assert!(!advises_budget(Some("2 s".to_owned())));
     }
 
     #[test]
