@@ -41,7 +41,8 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 /// The least difference in timing that the tolerance of a varying number covers, in microseconds.
-/// Repetitions of a run on a real clock differ by a millisecond or more.
+/// This assumes that repetitions of a run on a real clock differ by a millisecond or more. If they differ
+/// by less, [`Canonicalizer::drift`] allows too little, which can add a finding but cannot hide one.
 const TOLERATED_JITTER_MICROS: f64 = 1e3 * TOLERANCE_FACTOR;
 
 /// The reference points for values that are compared with a tolerance: timestamps, and numbers that
@@ -55,8 +56,8 @@ const TOLERATED_JITTER_MICROS: f64 = 1e3 * TOLERANCE_FACTOR;
 pub(crate) struct Anchors {
     times: Vec<f64>,
     numbers: BTreeMap<Place, Vec<f64>>,
-    /// See [`Volatility::steps`].
-    steps: BTreeMap<Place, f64>,
+    /// See [`Volatility::smallest_changes`].
+    smallest_changes: BTreeMap<Place, f64>,
 }
 
 /// Returns the anchor that is closest to `value`, if one is within the tolerance.
@@ -88,7 +89,7 @@ impl Anchors {
         let mut atoms = Vec::from_iter(lines.flat_map(Line::atoms));
         atoms.sort_by_key(|(_, atom)| matches!(atom, Atom::Time(_)) && old.contains(atom));
         let mut all = Anchors {
-            steps: volatility.steps(samples),
+            smallest_changes: volatility.smallest_changes(samples),
             ..Anchors::default()
         };
         for placed in atoms {
@@ -128,11 +129,12 @@ impl Canonicalizer<'_> {
     /// `tolerance` for its variation between serial runs. For example, a token bucket refills during the
     /// pauses of a concurrent run, which the serial runs lack.
     ///
-    /// The result is at most half of the smallest change that a process makes, so it hides no lost update.
+    /// The result is at most half of the smallest change that a process makes, so the loss of such a change
+    /// stays visible. The loss of a change that is within `tolerance` does not.
     fn drift(&self, place: &Place, tolerance: f64) -> f64 {
         let drift = tolerance * self.duration_micros as f64 / TOLERATED_JITTER_MICROS;
-        let step = self.anchors.steps.get(place);
-        step.map_or(0.0, |step| drift.min(step / 2.0))
+        let change = self.anchors.smallest_changes.get(place);
+        change.map_or(0.0, |change| drift.min(change / 2.0))
     }
 
     /// Hashes one [`Atom`] (a number, word, time or UUID) together with its location. All generated

@@ -264,8 +264,7 @@ impl Oracle {
                 self.mask_variations(Some(&serial.order), &[lines]);
             }
         }
-        self.anchors = Anchors::new(&self.samples, &self.volatility, time_tolerance(self.period));
-        self.refreshed()
+        self.with_new_anchors()
     }
 
     /// Returns a more lenient copy of the oracle, for judging runs in which the clock has jumped
@@ -296,6 +295,11 @@ impl Oracle {
         let samples = Vec::from_iter(serial.iter().map(sample));
         self.volatility.compare_samples(&samples);
         self.samples.extend(samples);
+        self.with_new_anchors()
+    }
+
+    /// Chooses the [`Anchors`] again, after a change to the samples or to their tolerances.
+    fn with_new_anchors(mut self) -> Oracle {
         self.anchors = Anchors::new(&self.samples, &self.volatility, time_tolerance(self.period));
         self.refreshed()
     }

@@ -311,11 +311,11 @@ impl Volatility {
         !self.tolerances.is_empty()
     }
 
-    /// Returns the *step* of each location whose fractions vary between serial runs. That is the least
-    /// amount, beyond that variation, by which a process changes a number there. For example, a rate
-    /// limiter that goes from 5 to 4.001 and then to 3.002 has the step 0.999.
-    pub(crate) fn steps(&self, samples: &[Sample]) -> BTreeMap<Place, f64> {
-        let step_at = |place: &Place, tolerance: f64| {
+    /// Returns, for each location whose fractions vary between serial runs, the least amount beyond that
+    /// variation by which a process changes a number there. For example, that is 0.999 for a rate limiter
+    /// that goes from 5 to 4.001 and then to 3.002.
+    pub(crate) fn smallest_changes(&self, samples: &[Sample]) -> BTreeMap<Place, f64> {
+        let change_at = |place: &Place, tolerance: f64| {
             let values = |sample: &Sample, is_added: bool| -> Vec<f64> {
                 let lines = sample.lines.iter().filter(|l| (l.sign > 0) == is_added);
                 let atoms = lines.flat_map(Line::atoms).filter(|(at, _)| at == place);
@@ -328,15 +328,15 @@ impl Volatility {
                     old.extend(values(prefix, true));
                 }
                 for new in values(sample, true).iter().filter(|n| !old.contains(n)) {
-                    changes.extend(old.iter().map(|old| (new - old).abs()));
+                    let distances = old.iter().map(|old| (new - old).abs());
+                    changes.extend(distances.filter(|d| *d > tolerance).min_by(f64::total_cmp));
                 }
             }
-            changes.retain(|change| *change > tolerance);
             changes.into_iter().min_by(f64::total_cmp)
         };
         let varying = self.tolerances.iter();
         varying
-            .filter_map(|(place, tolerance)| Some((place.clone(), step_at(place, *tolerance)?)))
+            .filter_map(|(place, tolerance)| Some((place.clone(), change_at(place, *tolerance)?)))
             .collect()
     }
 
