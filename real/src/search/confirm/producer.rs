@@ -55,4 +55,13 @@ mod tests {
             "SELECT $1, 'it''s'::name, '$2', 'it''s', f(-7, $3 * 2)"
         );
     }
+
+    #[test]
+    fn a_comment_neither_hides_nor_imitates_the_delimiter_of_a_list() {
+        let sql = "SELECT f(/* a */ $1, 2 * -- b,\n $1)";
+        assert_eq!(
+            with_constants(sql, &[Value::Int(7)], Dialect::Postgres),
+            "SELECT f(/* a */ 7, 2 * -- b,\n $1)"
+        );
+    }
 }
