@@ -23,7 +23,7 @@ a: DELETE FROM job WHERE id IN (SELECT id FROM job WHERE state = 'completed' ORD
 
 == leader election: a lease in one row
 on postgres
-a: CREATE UNLOGGED TABLE leader (name text PRIMARY KEY, owner uuid NOT NULL, term int NOT NULL DEFAULT 1, expires_at timestamptz NOT NULL)
+a: CREATE UNLOGGED TABLE leader (name text PRIMARY KEY, owner uuid NOT NULL, term int NOT NULL DEFAULT 1, expires_at timestamptz NOT NULL) WITHOUT OIDS
 a: BEGIN
 a: INSERT INTO leader (name, owner, expires_at) VALUES ('cron', '00000000-0000-4000-8000-00000000000a', now() + interval '1 hour') ON CONFLICT (name) DO NOTHING RETURNING owner, term
 b: INSERT INTO leader AS l (name, owner, expires_at) VALUES ('cron', '00000000-0000-4000-8000-00000000000b', now() + make_interval(secs => 3600)) ON CONFLICT (name) DO UPDATE SET owner = excluded.owner, term = l.term + 1, expires_at = excluded.expires_at WHERE l.expires_at < now() RETURNING owner, term
