@@ -100,7 +100,7 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
     };
     if let CaseOutcome::Done(found, notes) = &mut result.outcome {
         found.counts.program_runs = runs;
-        // More steps cannot help a check that has run out of time.
+        // More steps cannot help a check that a time limit or Ctrl-C has ended.
         let unfinished = unfinished.filter(|_| interruption.is_none());
         if let Some(reason) = interruption.filter(|_| found.verdict.is_clean_sample()) {
             found.verdict = Verdict::stopped(reason);
@@ -188,18 +188,23 @@ fn stronger(case: &Case, mut search: Attempt, mut episodes: Attempt) -> Attempt 
 /// Returns a note that says why `search` has not proved the properties, unless that was for lack of
 /// steps or the table shows it.
 fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
-    match search.found() {
+    let reason = match search.found() {
         Some(found)
             if has_left_out(found, LeftoverKind::Budget) || found.verdict == Verdict::Holds =>
         {
-            None
+            return None;
         }
-        _ => Some(Note::coverage(format!(
-            "the result rests on random runs (episodes), because the search of all orders ended \
-             with: {}",
-            search.summary()
-        ))),
-    }
+        // The word `incomplete` would suggest that the check fails.
+        Some(Exploration {
+            verdict: Verdict::Incomplete(reason),
+            ..
+        }) => reason.to_string(),
+        _ => search.summary(),
+    };
+    Some(Note::coverage(format!(
+        "the result rests on random runs (episodes), because the search of all orders ended with: {}",
+        reason.lines().next().unwrap_or_default()
+    )))
 }
 
 /// States that the verdict `holds` of a search does not extend to the faults that only episodes inject.
@@ -338,6 +343,12 @@ mod tests {
             headline(QUEUE, sampled(unfinished(), 1)),
             "no violation: with a delay, each job is handled once"
         );
+    }
+
+    #[test]
+    fn the_note_of_a_pass_does_not_call_it_incomplete() {
+        let note = why_not_exhaustive(&series(Verdict::stopped("it polls"))).unwrap();
+        assert!(note.to_string().ends_with("ended with: it polls"), "{note}");
     }
 
     #[test]
