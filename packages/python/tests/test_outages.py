@@ -20,8 +20,9 @@ def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS, is_whole=
     """Injects a fault at each point, and returns the exit status and the report on one line."""
     command = [find_binary(), "run", f"--rows={rows}"]
     command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
-    extent = "--budget=12000" if is_whole else "--only-series=3"
-    command += [f"--faults=delay,{fault}", extent, *options]
+    faults = sorted({"delay", fault})
+    extent = "--budget=12000" if is_whole else f"--only-series={len(faults) + 1}"
+    command += [f"--faults={','.join(faults)}", extent, *options]
     command += ["--", sys.executable, worker, trait]
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     return result.returncode, " ".join((result.stdout + result.stderr).split())
@@ -56,6 +57,22 @@ def test_a_late_heartbeat_does_not_rescue_the_job_of_a_live_worker(tmp_path, tra
     worker = WORKER.with_name("heartbeat_worker.py")
     _, report = sweep(tmp_path, "drop", trait, worker=worker, rows=rows)
     assert expected in report
+
+
+@pytest.mark.parametrize(
+    ("fault", "trait", "row"),
+    [
+        ("delay", "hasty", "delay twice"),
+        long("drop", "hasty", "drop twice"),
+        long("delay", "careful", "delay once"),
+        long("drop", "careful", "drop once"),
+    ],
+)
+def test_a_starting_worker_repeats_an_unacknowledged_job(tmp_path, fault, trait, row):
+    status, report = sweep(tmp_path, fault, trait, worker=WORKER.with_name("unlocking_worker.py"))
+    assert status == 0, report
+    assert row in report
+    assert "so far" not in report
 
 
 @pytest.mark.parametrize(

@@ -67,13 +67,15 @@ pub(super) enum Outcome {
     OutOfBudget(Option<Property>),
 }
 
-/// An injected delay that is still in progress: either a worker is paused, or the reply to its
-/// statement is held back.
+/// An injected delay that is still in progress: either a worker is paused, or its statement or the
+/// reply to it is held back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay {
     pub(super) process: usize,
     pub(super) since: i64,
     pub(super) until: i64,
+    /// The connection of a [slow statement](Injection::SlowStatement).
+    held_connection: Option<usize>,
 }
 
 /// A fault that has been injected.
@@ -89,13 +91,13 @@ pub(super) struct InjectedFault {
     /// The server's time at which the fault was injected, and the time at which it ended if it lasts
     /// for some time and is over. Both are in microseconds.
     pub(super) period: (i64, Option<i64>),
-    /// If the fault is a pause or a slow reply, the time at which a worker last reported an event
+    /// If the fault is a delay, the time at which a worker last reported an event
     /// during it.
     last_event: Option<i64>,
 }
 
 impl InjectedFault {
-    /// Proposes a shorter length for a pause or a slow reply, in order to simplify a counterexample
+    /// Proposes a shorter length for a delay, in order to simplify a counterexample
     /// that ends at `end_micros`. The proposal lasts until 10 seconds after the last event that a
     /// worker reported during the delay, or is `SETTLING` if there was no such event. Returns
     /// `None` for other faults, and unless the proposal is less than half of the actual length.
@@ -258,9 +260,10 @@ impl Deployment {
         }
     }
 
-    /// Postpones the start of one worker until near the end of the pause of `plan`, and returns the
-    /// new time. The first instance of the program that is to be paused starts as usual.
-    fn postpone_rival(&mut self, global: &GlobalState, plan: &Plan) -> Option<i64> {
+    /// Postpones the start of one worker until near the end of the fault of `plan`, and returns the
+    /// new time. The fault is assumed to begin at the time `from`. The first instance of the program
+    /// that it strikes starts as usual.
+    fn postpone_rival(&mut self, global: &GlobalState, plan: &Plan, from: i64) -> Option<i64> {
         let fault = plan.fault.filter(|fault| fault.has_late_rival)?;
         // A worker that keeps running may take a job over only in its periodic maintenance.
         let lead = if plan.runs_once {
@@ -268,10 +271,12 @@ impl Deployment {
         } else {
             fault.length / 4
         };
-        let mut actors = global.config.actors.iter();
-        let paused = actors.position(|actor| actor.trie == fault.place.program)?;
-        let (_, due) = self.starts.iter_mut().rfind(|(at, _)| **at != paused)?;
-        *due = global.db.now_micros() + fault.length - lead;
+        let is_instance = |at: usize| global.config.actors[at].trie == fault.place.program;
+        let struck = (0..global.config.actors.len()).find(|at| is_instance(*at))?;
+        // An enqueued job may need the other programs, such as a scheduler, to reach the fault.
+        let is_rival = |at: usize| at != struck && (self.producer.is_none() || is_instance(at));
+        let (_, due) = self.starts.iter_mut().rfind(|(at, _)| is_rival(**at))?;
+        *due = from + fault.length - lead;
         Some(*due)
     }
 
@@ -334,9 +339,11 @@ impl<'a> Episode<'a> {
         if plan.backlog_age.is_some() {
             withheld_starts.append(&mut deployment.starts);
         }
+        // A job takes time to reach its acknowledgment. `record_injection` corrects this estimate.
+        let fault_time = now + SETTLING * i64::from(plan.has_late_start());
         Episode {
             withheld_starts,
-            late_start: deployment.postpone_rival(global, plan),
+            late_start: deployment.postpone_rival(global, plan, fault_time),
             has_timed_out: false,
             favored: None,
             earlier_jobs: deployment.jobs,
@@ -383,11 +390,11 @@ impl<'a> Episode<'a> {
                 return Ok(Outcome::Done);
             }
             if work::is_exhausted() {
-                // The job of a solo may only be waiting for a paused worker.
+                // The job may only be waiting for a worker that a solo has paused, or that starts late.
                 let unmet = self
                     .waiting
                     .unmet_condition()
-                    .filter(|_| self.solo_deadline().is_none());
+                    .filter(|_| self.solo_deadline().is_none() && !self.awaits_late_start());
                 return Ok(Outcome::OutOfBudget(unmet));
             }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
@@ -468,6 +475,11 @@ impl<'a> Episode<'a> {
             && matches!(self.arrivals.front(), Some(Arrival::Together))
     }
 
+    /// Returns whether the episode has a [late start](Plan::has_late_start) that is not due yet.
+    fn awaits_late_start(&self) -> bool {
+        self.plan.has_late_start() && self.late_start.is_some_and(|due| due > self.now())
+    }
+
     pub(super) fn now(&self) -> i64 {
         self.global.db.now_micros()
     }
@@ -522,9 +534,17 @@ impl<'a> Episode<'a> {
         enabled.retain(|choice| match (*choice, self.delay) {
             (Choice::Step(ProcessId(own), _), _) if self.is_sidelined(own.into()) => false,
             (Choice::Step(ProcessId(own), _), Some(delay)) if usize::from(own) == delay.process => {
-                let action = self.global.action_of(*choice);
-                !self.is_paused(delay.process)
-                    && !matches!(action, Some(Action::Local(ClientAction::DeliverReply)))
+                let is_held = match self.global.action_of(*choice) {
+                    Some(Action::Local(ClientAction::DeliverReply)) => {
+                        delay.held_connection.is_none()
+                    }
+                    Some(Action::Run(local, _)) => {
+                        delay.held_connection
+                            == Some(self.global.find_connection(delay.process, *local))
+                    }
+                    _ => false,
+                };
+                !is_held && !self.is_paused(delay.process)
             }
             (choice, _) => is_work(choice),
         });
@@ -775,7 +795,9 @@ impl<'a> Episode<'a> {
             }
             Injection::Pause | Injection::Outage(..) => true,
             Injection::SlowReply => self.hold_step(process).is_some(),
-            Injection::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
+            Injection::SlowStatement | Injection::Drop(_) => {
+                connection.is_some_and(|at| self.global.is_connected(at))
+            }
             Injection::Kill => !self.sessions_in_use(process, connection).is_empty(),
         }
     }
@@ -855,6 +877,8 @@ impl<'a> Episode<'a> {
                     process,
                     since: now,
                     until: now + fault.length,
+                    held_connection: connection
+                        .filter(|_| fault.injection == Injection::SlowStatement),
                 });
                 Ok(())
             }
@@ -873,6 +897,9 @@ impl<'a> Episode<'a> {
             last_event: None,
         });
         self.waiting.note_disturbance(now);
+        if self.awaits_late_start() {
+            self.late_start = self.deployment.postpone_rival(self.global, self.plan, now);
+        }
         self.deployment.submission.has_met_fault = true;
         self.global.config.excused_jobs = u32::MAX;
         self.tally.strike = Strike::Hit;
@@ -880,7 +907,8 @@ impl<'a> Episode<'a> {
         let count: &mut FaultCount = match fault.injection {
             Injection::Crash => &mut counts.crashes,
             Injection::Pause => &mut counts.pauses,
-            Injection::SlowReply => &mut counts.slow_replies,
+            // To its worker, a slow statement looks like a slow reply.
+            Injection::SlowReply | Injection::SlowStatement => &mut counts.slow_replies,
             Injection::Drop(_) | Injection::Kill => &mut counts.drops,
             Injection::Outage(..) => &mut counts.outages,
             Injection::Shutdown(_) => &mut counts.shutdowns,
@@ -908,7 +936,7 @@ impl<'a> Episode<'a> {
         self.waiting.note_disturbance(now);
     }
 
-    /// Possibly ends the pause or the slow reply of another worker early, because `process` has
+    /// Possibly ends the delay of another worker early, because `process` has
     /// just reported an event or committed a write, as `cause` says. The delayed worker then
     /// resumes while `process` is in the middle of a job.
     ///
@@ -1063,9 +1091,11 @@ impl<'a> Episode<'a> {
         let pause_ms = (until.unwrap_or(self.now()) - since).unsigned_abs() / 1_000;
         let injection = injected.fault.injection;
         let row = self.tally.faults.row(Some(injection.kind()));
+        // The job of an earlier episode may have been repeated because of an earlier pause. With a late
+        // start, the time only shows when the other worker was started.
+        let is_measured = job > self.earlier_jobs && !self.plan.has_late_start();
         row.add_repetition(Repetition {
-            // The job of an earlier episode may have been repeated because of an earlier pause.
-            pause_ms: (injection.is_delay() && job > self.earlier_jobs).then_some(pause_ms),
+            pause_ms: (injection.is_delay() && is_measured).then_some(pause_ms),
             example: None,
         });
         let steps = self.global.state.path.len();
@@ -1133,6 +1163,7 @@ impl<'a> Episode<'a> {
         let mut starting = self.deployment.starts.keys();
         !self.plan.is_disorderly
             && self.plan.solo.is_none()
+            && !self.awaits_late_start()
             && starting.any(|other| actors[*other].trie == actors[process].trie)
     }
 

@@ -48,13 +48,14 @@ use rowlock_model::work::{self, Allowance};
 use rowlock_model::{Dialect, Property};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
+use self::places::Place;
 use self::plan::{
     Arrival, CONFIRMABLE_WAITS, FINAL_SETTLING, MILLISECOND, Moment, Plan, RACE_GATHERING,
     SETTLING, Sampler, max_delay, max_length,
 };
 pub use self::profile::WorkerProfile;
 pub use self::saved::SavedEpisodes;
-use self::solo::{Stall, shorter_outages};
+use self::solo::Stall;
 use self::story::{KeySteps, NOTABLE_LATENESS};
 use self::sweep::{Strike, Sweep};
 use self::waiting::allowed_lateness;
@@ -444,8 +445,8 @@ impl<'a> SeriesRun<'a> {
     /// finish.
     ///
     /// One episode lets the workers run for more than a simulated day. If a process adds the jobs, it
-    /// follows all faults, and reveals their late effects. Otherwise it is the first,
-    /// which finds all the statements and events at which later faults can be injected.
+    /// follows all faults except those with a late start, and reveals their late effects. Otherwise it
+    /// is the first, which finds all the statements and events at which later faults can be injected.
     fn run_episodes(&mut self, series: Series, progress: &mut OnProgress<'_>) -> Result<(), Halt> {
         let end = work::spent().saturating_add(series.steps);
         let sampler = &mut Sampler::new(series.seed, series.number.into());
@@ -485,8 +486,14 @@ impl<'a> SeriesRun<'a> {
             let mut processes = self.run.global.state.processes.iter();
             self.runs_once = processes.all(|process| process.phase != Phase::Running);
         }
+        let mut swept = None;
         match series.fault {
-            Some(kind) if series.is_sweep => self.sweep(kind, end, sampler, progress)?,
+            Some(kind) if series.is_sweep => {
+                let longest = max_length(kind, &self.run.bounds);
+                let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
+                self.sweep(&mut sweep, kind, end, sampler, progress)?;
+                swept = Some((sweep, kind, end.saturating_sub(work::spent())));
+            }
             kind => {
                 for _ in (0..RANDOM_EPISODES).take_while(|_| work::spent() < end) {
                     let places = &self.tally.places;
@@ -507,7 +514,19 @@ impl<'a> SeriesRun<'a> {
                     .map(|_| FINAL_STEPS_MIN.clamp(series.steps / 2, series.steps)),
                 ..faultless(sampler, 1, FINAL_SETTLING)
             };
-            self.play(last, progress)?;
+            let result = self.play(last, progress);
+            if let Some((mut sweep, kind, steps)) = swept
+                && matches!(result, Ok(()) | Err(Halt::OutOfBudget))
+                && let Some(place) = self.place_for_late_start(kind)
+            {
+                sweep.add_late_starts(kind, place, &self.run.bounds);
+                // If no steps are left, this only records that the point is not covered.
+                let end = result
+                    .as_ref()
+                    .map_or(0, |()| work::spent().saturating_add(steps));
+                self.sweep(&mut sweep, kind, end, sampler, progress)?;
+            }
+            result?;
         }
         self.test_workers_alone()?;
         if is_first && self.run.global.has_contract() {
@@ -547,27 +566,44 @@ impl<'a> SeriesRun<'a> {
         Ok(())
     }
 
-    /// Injects a fault of `kind` at each known write and event. Once one has struck, no episode
+    /// Returns the acknowledgment of a job, if the row of `kind` would so far say that a job is handled
+    /// once, and the program has a second instance that can [start late](Sweep::add_late_starts).
+    fn place_for_late_start(&mut self, kind: FaultKind) -> Option<Place> {
+        let global = &self.run.global;
+        let is_once =
+            global.has_contract() && self.tally.faults.row(Some(kind)).repetition.is_none();
+        let place = sweep::acknowledgment(self.profile.places.get()?)?;
+        let instances = global
+            .config
+            .actors
+            .iter()
+            .filter(|actor| actor.trie == place.program);
+        (is_once && instances.count() > 1).then_some(place)
+    }
+
+    /// Injects the remaining faults of `sweep`, which are of `kind`. Once one has struck, no episode
     /// begins after the count of steps has reached `end`.
     fn sweep(
         &mut self,
+        sweep: &mut Sweep,
         kind: FaultKind,
         end: u64,
         sampler: &mut Sampler,
         progress: &mut OnProgress<'_>,
     ) -> Result<(), Halt> {
         let has_producer = self.deployment.producer.is_some();
-        let longest = max_length(kind, &self.run.bounds);
-        let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
-        let start = work::spent();
-        let earlier = self.begun;
         let mut result = Ok(());
         while let Some(fault) = sweep.upcoming()
             && result.is_ok()
             && (work::spent() < end || !self.tally.faults.row(Some(kind)).is_checked())
         {
             let jobs = usize::from(has_producer) * sweep.jobs_for(fault);
-            let plan = Plan::orderly(sampler, jobs, Some(fault));
+            let mut plan = Plan::orderly(sampler, jobs, Some(fault));
+            let has_late_start = plan.has_late_start();
+            if has_late_start {
+                plan.settling = SETTLING;
+            }
+            let start = work::spent();
             result = self.play(plan, progress);
             if result.is_ok() && self.deployment.has_doubtful_recovery {
                 result = Err(Halt::stopped(format!(
@@ -580,15 +616,19 @@ impl<'a> SeriesRun<'a> {
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.tally.strike);
             }
+            // The next late start would discard the run that is to be the example of the repetition.
+            if has_late_start && self.deployment.first_repetition.is_some() {
+                sweep.finish();
+            }
             // A later fault could make a stalled worker exit, and so hide it.
             if fault.injection.is_idle_outage() {
                 result = result.and_then(|()| self.test_workers_alone());
             }
+            sweep.record_cost(work::spent() - start);
         }
         let row = self.tally.faults.row(Some(kind));
         (row.points_hit, row.points) = sweep.coverage();
-        let average = (work::spent() - start) / (self.begun - earlier).max(1);
-        self.tally.counts.missing_steps = sweep.remaining() * average.max(1);
+        self.tally.counts.missing_steps = sweep.missing_steps();
         result
     }
 
@@ -604,6 +644,7 @@ impl<'a> SeriesRun<'a> {
             || producer.is_none()
             || (exceeds_bounds && !plan.is_race)
             || moment == Some(Moment::Starting)
+            || plan.has_late_start()
         {
             self.test_workers_alone()?;
             self.forget();
@@ -877,7 +918,11 @@ impl<'a> SeriesRun<'a> {
             found = self.failure_of(&plans, &found.property)?.unwrap_or(found);
         }
         if let Some(at) = plans.iter().rposition(|plan| plan.fault.is_some()) {
-            for shorter in plans[at].fault.into_iter().flat_map(shorter_outages) {
+            let has_late_start = plans[at].has_late_start();
+            let fault = plans[at]
+                .fault
+                .filter(|fault| has_late_start || fault.injection.kind() == FaultKind::Outage);
+            for shorter in fault.into_iter().flat_map(plan::Fault::shortened) {
                 plans[at].fault = Some(shorter);
                 if let Some(other) = self.failure_of(&plans, &found.property)? {
                     found = other;

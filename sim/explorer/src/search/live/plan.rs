@@ -35,8 +35,8 @@ pub(super) const FINAL_SETTLING: i64 = 24 * HOUR + LONG_SETTLING;
 /// outage may survive this one, but without one of its tasks.
 pub(super) const BRIEF_OUTAGE: i64 = 5 * SECOND;
 
-/// The lengths to which an outage or the age of a backlog is shortened in a counterexample if possible,
-/// in microseconds. A confirmation can wait that long in real time.
+/// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
+/// if possible, in microseconds. A confirmation can wait that long in real time.
 pub(super) const CONFIRMABLE_WAITS: [i64; 3] = [BRIEF_OUTAGE, 40 * SECOND, 115 * SECOND];
 
 /// The [gathering](Plan::gathering) with which workers whose polls have drifted apart claim together
@@ -148,6 +148,9 @@ pub(super) enum Injection {
     /// The reply to a statement of the worker is held back for some time. The worker's timers still
     /// fire.
     SlowReply,
+    /// A statement of the worker reaches the server only after some time, so that it holds no lock
+    /// meanwhile. The worker's timers and its other connections continue.
+    SlowStatement,
     Drop(Loss),
     Kill,
     Outage(Moment, OutageForm),
@@ -162,7 +165,7 @@ impl Injection {
 
     pub(super) fn kind(self) -> FaultKind {
         match self {
-            Injection::Pause | Injection::SlowReply => FaultKind::Delay,
+            Injection::Pause | Injection::SlowReply | Injection::SlowStatement => FaultKind::Delay,
             Injection::Crash => FaultKind::Crash,
             Injection::Drop(_) => FaultKind::Drop,
             Injection::Kill => FaultKind::Kill,
@@ -190,8 +193,10 @@ impl Injection {
 
     /// Returns whether the fault can strike only at a statement, and not at an event.
     pub(super) fn needs_statement(self) -> bool {
-        matches!(self, Injection::SlowReply | Injection::Drop(_))
-            || matches!(self.moment(), Some(Moment::Before | Moment::InFlight))
+        matches!(
+            self,
+            Injection::SlowReply | Injection::SlowStatement | Injection::Drop(_)
+        ) || matches!(self.moment(), Some(Moment::Before | Moment::InFlight))
     }
 }
 
@@ -208,8 +213,9 @@ pub(super) struct Fault {
     /// The greatest length of a pause, a slow reply or an outage, in microseconds.
     pub(super) length: i64,
     pub(super) wakener: Wakener,
-    /// Whether another worker starts only near the end of the pause. A program that exits when it
-    /// finds a lease taken would otherwise never see that lease expire.
+    /// Whether another worker starts only near the end of `length`, even if the fault takes no time. A
+    /// program that exits when it finds a lease taken would otherwise never see that lease expire. The
+    /// same applies to a worker that looks for abandoned jobs only when it starts.
     pub(super) has_late_rival: bool,
 }
 
@@ -293,6 +299,12 @@ pub(super) fn max_length(kind: FaultKind, bounds: &Bounds) -> i64 {
 }
 
 impl Plan {
+    /// Returns whether this is one of the [late starts](super::sweep::Sweep::add_late_starts) of a sweep,
+    /// in which a [late rival](Fault::has_late_rival) may find an enqueued job abandoned.
+    pub(super) fn has_late_start(&self) -> bool {
+        !self.arrivals.is_empty() && self.fault.is_some_and(|fault| fault.has_late_rival)
+    }
+
     /// Returns the plan of an episode in which `jobs` jobs arrive at once, no statement is
     /// interrupted and no reply is held back.
     pub(super) fn orderly(sampler: &mut Sampler, jobs: usize, fault: Option<Fault>) -> Plan {
@@ -391,6 +403,14 @@ impl Moment {
 }
 
 impl Fault {
+    /// Returns this fault with each of the [`CONFIRMABLE_WAITS`] that is less than its length.
+    pub(super) fn shortened(self) -> impl Iterator<Item = Fault> {
+        let shorter = CONFIRMABLE_WAITS
+            .into_iter()
+            .filter(move |length| *length < self.length);
+        shorter.map(move |length| Fault { length, ..self })
+    }
+
     /// Returns whether the fault strikes while a worker claims, handles or finishes a job.
     pub(super) fn strikes_work(self) -> bool {
         self.injection.is_at_place() && self.place.is_work()

@@ -68,6 +68,7 @@ fn injections() -> Vec<Injection> {
         Injection::Crash,
         Injection::Pause,
         Injection::SlowReply,
+        Injection::SlowStatement,
         Injection::Kill,
     ];
     all.extend([Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning].map(Injection::Drop));

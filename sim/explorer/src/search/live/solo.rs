@@ -13,21 +13,11 @@ use rowlock_model::schedule::{Choice, ProcessId};
 
 use super::doubts::Doubt;
 use super::episode::{Episode, Outcome};
-use super::plan::{CONFIRMABLE_WAITS, Fault, Plan, SETTLING, SHORT_SETTLING, Sampler, Solo};
+use super::plan::{Fault, Plan, SETTLING, SHORT_SETTLING, Sampler, Solo};
 use super::{Failure, Halt, SeriesRun};
 use crate::state::global::{PathAbort, Phase};
 
 const NO_BUDGET: &str = "the budget has run out";
-
-/// Returns `fault` with each of the shorter lengths that are worth trying, if it is an outage.
-pub(super) fn shorter_outages(fault: Fault) -> impl Iterator<Item = Fault> {
-    let is_shorter =
-        move |length: &i64| fault.injection.kind() == FaultKind::Outage && *length < fault.length;
-    CONFIRMABLE_WAITS
-        .into_iter()
-        .filter(is_shorter)
-        .map(move |length| Fault { length, ..fault })
-}
 
 /// How far a solo has come.
 pub(super) enum SoloStage {
@@ -226,7 +216,8 @@ impl SeriesRun<'_> {
             .injected_faults
             .iter()
             .map(|injected| injected.fault);
-        for fault in faults.flat_map(|fault| shorter_outages(fault).chain([fault])) {
+        let is_outage = |fault: &Fault| fault.injection.kind() == FaultKind::Outage;
+        for fault in faults.flat_map(|fault| fault.shortened().filter(is_outage).chain([fault])) {
             let jobs = fault.injection.is_at_place().into();
             let plan = Plan {
                 settling: SHORT_SETTLING,

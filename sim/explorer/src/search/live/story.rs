@@ -16,7 +16,7 @@ use rowlock_model::{Outcome, Property};
 
 use super::doubts::Doubt;
 use super::episode::InjectedFault;
-use super::plan::{Injection, Moment, SECOND};
+use super::plan::{Injection, Moment, Plan, SECOND};
 use super::{Failure, Series};
 use crate::recorder::start_of;
 use crate::state::global::GlobalState;
@@ -69,7 +69,7 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
         format!("step {step}, before the reply to step {sent} has arrived")
     });
     match (injected.fault.injection, after) {
-        (Injection::Pause | Injection::SlowReply, _) if is_brief => {
+        (injection, _) if injection.is_delay() && is_brief => {
             format!("`{label}` is held up for a moment")
         }
         (Injection::Crash, _) => format!("`{label}` crashes in step {step}"),
@@ -80,6 +80,12 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
         (Injection::SlowReply, after) => {
             let sent = after.unwrap_or(step);
             format!("`{label}` waits {length} for the reply to step {sent}")
+        }
+        (Injection::SlowStatement, after) => {
+            let previous = after.unwrap_or(injected.step);
+            format!(
+                "a statement that `{label}` sends after step {previous} is held back for {length}"
+            )
         }
         (Injection::Outage(_, form), _) if form.is_total => {
             format!("the database is down for {length} from {moment}")
@@ -191,7 +197,10 @@ pub(super) fn tell(
         injected.after = injected.after.or(previous);
         named.extend(injected.after);
         named.extend((!injected.fault.injection.is_delay()).then_some(injected.step));
-        let fault = describe(global, &injected, failure.end_micros);
+        let mut fault = describe(global, &injected, failure.end_micros);
+        if failure.deployment.plans.iter().any(Plan::has_late_start) {
+            fault += ", and one worker starts late";
+        }
         text += &if !earlier.is_empty() {
             let count = injected_faults.len();
             format!(

@@ -7,9 +7,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
+use rowlock_model::verdict::Bounds;
 
 use super::places::{Place, PlaceKind};
-use super::plan::{BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, Wakener};
+use super::plan::{
+    BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, SETTLING, Wakener, max_delay, max_length,
+};
 
 /// The number of jobs that arrive together in the episode that finds the places.
 pub(super) const BATCH_JOBS: usize = 2;
@@ -38,6 +41,32 @@ pub(super) struct Sweep {
     /// The places at which an episode was discarded. Each gets one more episode, but never counts as
     /// covered, since the discarded one may have shown a bug.
     discarded: BTreeSet<Place>,
+    /// The number of steps of the budget that each episode has taken.
+    costs: Vec<u64>,
+}
+
+/// Returns the statement with which a worker begins to acknowledge a job, as far as the order of `places`
+/// shows. That is the first write after the handler, or an earlier statement of its transaction that also
+/// follows the handler. For example, of `SELECT finish_job(1)` and `COMMIT`, only the second counts as a
+/// write, but the first already locks the job.
+pub(super) fn acknowledgment(places: &[Place]) -> Option<Place> {
+    let first_statement = |event: usize| {
+        let later = places[event..].iter().copied();
+        let places = Vec::from_iter(later.filter(|place| place.program == places[event].program));
+        let write = places
+            .iter()
+            .position(|place| place.kind == PlaceKind::Write)?;
+        let backward = places[..=write].iter().copied().rev();
+        backward.reduce(|first, earlier| {
+            if first.previous == Some(earlier.site) {
+                earlier
+            } else {
+                first
+            }
+        })
+    };
+    let events = (0..places.len()).filter(|at| places[*at].kind == PlaceKind::Event);
+    events.rev().find_map(first_statement)
 }
 
 impl Sweep {
@@ -162,6 +191,42 @@ impl Sweep {
         sweep
     }
 
+    /// Plans the faults of one kind that keep the [`acknowledgment`] at `place` from the server, and in
+    /// whose episodes a worker [starts late](Fault::has_late_rival).
+    ///
+    /// Some queues look for abandoned jobs only when a worker starts, and once in hundreds of polls. Late
+    /// timers skip most polls, so the other episodes miss that such a queue repeats a job.
+    pub(super) fn add_late_starts(&mut self, kind: FaultKind, place: Place, bounds: &Bounds) {
+        let wait = max_delay(bounds).max(SETTLING);
+        let lasting = wait.min(max_length(kind, bounds));
+        let of_one_worker = OutageForm {
+            is_total: false,
+            is_announced: false,
+        };
+        let ways: &[(Injection, i64)] = match kind {
+            FaultKind::Delay => &[
+                (Injection::SlowStatement, lasting),
+                (Injection::Pause, lasting),
+            ],
+            FaultKind::Drop => &[(Injection::Drop(Loss::NotArrived), wait)],
+            FaultKind::Kill => &[(Injection::Kill, wait)],
+            FaultKind::Outage => &[(Injection::Outage(Moment::Before, of_one_worker), lasting)],
+            // A worker starts after these faults anyway.
+            FaultKind::Crash | FaultKind::Shutdown => &[],
+        };
+        let possible = ways.iter().filter(|(_, length)| *length > 0);
+        self.remaining
+            .extend(possible.map(|&(injection, length)| Fault {
+                has_late_rival: true,
+                ..Fault::at(place, injection, length)
+            }));
+    }
+
+    /// Removes the faults that remain.
+    pub(super) fn finish(&mut self) {
+        self.remaining.clear();
+    }
+
     /// Returns the fault for the next episode, or `None` if the sweep is finished.
     pub(super) fn upcoming(&self) -> Option<Fault> {
         self.remaining.front().copied()
@@ -197,9 +262,15 @@ impl Sweep {
         }
     }
 
-    /// Returns the number of episodes that the sweep still needs.
-    pub(super) fn remaining(&self) -> u64 {
-        self.remaining.len() as u64
+    /// Records that an episode has taken `steps` steps of the budget.
+    pub(super) fn record_cost(&mut self, steps: u64) {
+        self.costs.push(steps);
+    }
+
+    /// Estimates the number of steps that the remaining faults need, from the episodes so far.
+    pub(super) fn missing_steps(&self) -> u64 {
+        let average = self.costs.iter().sum::<u64>() / self.costs.len().max(1) as u64;
+        self.remaining.len() as u64 * average.max(1)
     }
 
     /// Returns the number of points at which all planned faults were tried and one has struck, and
@@ -258,6 +329,28 @@ mod tests {
         assert_eq!(
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
+        );
+    }
+
+    #[test]
+    fn an_acknowledgment_begins_with_the_first_statement_of_its_transaction_after_the_handler() {
+        use PlaceKind::{Event, Other, Read, Write};
+        let site = |places: &[(PlaceKind, Option<u64>)]| {
+            let places = (1..).zip(places).map(|(site, &(kind, previous))| Place {
+                program: 0,
+                site,
+                previous,
+                kind,
+            });
+            acknowledgment(&Vec::from_iter(places)).map(|place| place.site)
+        };
+        let [write, event, other] = [Write, Event, Other].map(|kind| (kind, None));
+        assert_eq!(site(&[write, event]), None);
+        assert_eq!(site(&[write, event, other, write, write]), Some(4));
+        assert_eq!(site(&[event, write, event, write, event]), Some(4));
+        assert_eq!(
+            site(&[other, event, (Read, Some(1)), other, (Write, Some(3))]),
+            Some(3)
         );
     }
 

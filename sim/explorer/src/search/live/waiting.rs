@@ -305,9 +305,9 @@ impl Episode<'_> {
         let now = self.now();
         self.deployment.is_ready = true;
         self.deployment.is_punctual |= self.plan.is_punctual && self.waiting.is_handling;
-        // The timers of a worker that has just started must not be as late as after a long quiet time.
+        // Settling begins again, so that the new worker has time to act and its timers fire on time.
         if self.late_start.take_if(|due| *due <= now).is_some() && !self.plan.runs_once {
-            self.waiting.note_progress(now);
+            self.waiting.note_disturbance(now);
         }
         if self.strike_while_waiting()?
             || self.begin_due_stage()?
