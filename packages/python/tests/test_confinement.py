@@ -224,7 +224,7 @@ def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world):
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["pytest", "server"])
-def test_a_killed_scan_leaves_nothing(world, kind):
+def test_a_killed_scan_leaves_nothing(world, kind, monkeypatch):
     before = world.files()
     routes = ["/files", "/harmless", "/stall"]
     scan = world.start(world.pytest_scan() if kind == "pytest" else world.server_scan(), routes)
@@ -240,6 +240,8 @@ def test_a_killed_scan_leaves_nothing(world, kind):
     world.wait_until_clean()
     after = world.files()
     if kind == "pytest":
+        # The races precede the teardown of the last test, so the kill has prevented that teardown.
+        monkeypatch.setenv("EXIT_BEFORE_TEARDOWN", "1")
         assert (after, world.calls()) == without_scan(world)
     else:
         assert after.pop("results") and after == before

@@ -53,6 +53,8 @@ def log(text):
 def open_files():
     effects.open_files()
     yield
+    if "EXIT_BEFORE_TEARDOWN" in os.environ:
+        os._exit(0)
     log("\n")
     effects.inherited["audit"].close()
     Path("results").write_text("The tests write their own files.")
