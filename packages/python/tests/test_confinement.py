@@ -301,4 +301,5 @@ def test_a_request_that_finds_its_own_file_is_not_taken_to_be_raced(real_server)
         world = World(stack)
         scan = world.start(world.pytest_scan(), ["/once"])
         assert scan.wait() == 3
-        assert world.results("skipped")["/once"]["cause"] == "not-repeatable"
+        reason = world.results("cut-short")["/once"]["reason"]
+        assert "wrote `quota` with INSERT in the test, but not when it was sent again" in reason
