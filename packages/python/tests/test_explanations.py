@@ -43,6 +43,20 @@ while True:
     assert "→ 0 rows" not in report
 
 
+def test_a_claim_that_writes_only_after_its_handler_gets_a_lock(tmp_path):
+    worker = """\
+db = psycopg.connect(URL)
+while True:
+    if job := db.execute(NEXT).fetchone():
+        handle(job)
+        db.execute("DELETE FROM counter WHERE n = %s", job)
+    db.commit()
+    time.sleep(1)
+"""
+    report = report_of(tmp_path, worker, "--only-series=1")
+    assert "check: SELECT n" in report and "add FOR UPDATE" in report
+
+
 def test_a_repetition_shows_the_rollback_and_the_poll_that_skipped_the_job(tmp_path):
     worker = """\
 db = psycopg.connect(URL)

@@ -144,6 +144,8 @@ pub(super) struct Deployment {
     is_busy: bool,
     /// How often each event has been reported.
     events: BTreeMap<Arc<str>, u32>,
+    /// The events that have reported a job as handled, if the contract of a job queue is checked.
+    handled_events: BTreeSet<Arc<str>>,
     /// For each connection, the digest that identifies the text of its last statement.
     last_sites: BTreeMap<usize, u64>,
     pub(super) injected_faults: Vec<InjectedFault>,
@@ -376,8 +378,17 @@ impl<'a> Episode<'a> {
         let mut have_acted = BTreeSet::new();
         // The steps that wait until no other is enabled.
         let mut yielding = Vec::new();
+        // The step among those that repeats a job, and the number of commits when it began to wait.
+        let mut repetition = None;
         self.check_end()?;
         while self.global.state.path.len() - first < steps_max {
+            if let Some((choice, commits)) = repetition
+                && (self.deployment.commits.len() > commits || work::is_exhausted())
+                && self.enabled().contains(&choice)
+            {
+                repetition = None;
+                self.take(choice)?;
+            }
             if self.global.has_lost_worker() {
                 return Ok(Outcome::CutOff);
             }
@@ -437,6 +448,11 @@ impl<'a> Episode<'a> {
                 Some(choice) if busy_steps < patience => {
                     // Workers that never sleep would keep a yielding step waiting forever.
                     let may_yield = !self.deployment.is_busy && !yielding.contains(&choice);
+                    if may_yield && self.repeats_job_without_fault(choice) {
+                        repetition = Some((choice, self.deployment.commits.len()));
+                        yielding.push(choice);
+                        continue;
+                    }
                     if let Some(step) = self.step_of_recovery(choice) {
                         if may_yield && self.waiting.must_yield(step) {
                             yielding.push(choice);
@@ -467,6 +483,22 @@ impl<'a> Episode<'a> {
             }
         }
         Ok(Outcome::TooLong)
+    }
+
+    /// Returns whether the step `choice` reports a job as handled again, in a run without a fault.
+    ///
+    /// Such a step ends the run with a violation, so it is postponed until the next commit, or until no
+    /// other step is enabled. The worker that handled the job first can thus acknowledge it, and the
+    /// explanation can name the query that has missed the acknowledgment.
+    fn repeats_job_without_fault(&self, choice: Choice) -> bool {
+        let Some(Action::Local(action)) = self.global.action_of(choice) else {
+            return false;
+        };
+        self.plan.fault.is_none()
+            && self.deployment.injected_faults.is_empty()
+            && action
+                .effect_text()
+                .is_some_and(|line| self.deployment.handled_events.contains(line))
     }
 
     /// Returns whether the next job arrives together with the previous one of this episode.
@@ -1041,6 +1073,9 @@ impl<'a> Episode<'a> {
                     && (monitor.name() == ONLY_A_FAULT_REPEATS || !self.global.has_contract())
                 {
                     self.claims.note_event(line);
+                    if self.global.has_contract() {
+                        self.deployment.handled_events.insert(Arc::clone(line));
+                    }
                 }
             }
         }
