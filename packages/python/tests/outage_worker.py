@@ -12,6 +12,7 @@ import psycopg
 CLAIM = """UPDATE job SET due = now() + interval '1 minute' WHERE id = (
     SELECT id FROM job WHERE due IS NULL OR due < now() LIMIT 1 FOR UPDATE SKIP LOCKED
 ) RETURNING id"""
+IS_REGISTERED = "SELECT 1 FROM node WHERE pid = pg_backend_pid()"
 
 traits = set(sys.argv[1:])
 stop = threading.Event()
@@ -32,7 +33,9 @@ def work(db):
     if "standby" in traits:
         db.execute("SELECT pg_advisory_lock(1)")
     while not stop.is_set():
-        if not (job := db.execute(CLAIM).fetchone()):
+        if "unregisters-all" in traits and not db.execute(IS_REGISTERED).fetchone():
+            stop.wait(20)
+        elif not (job := db.execute(CLAIM).fetchone()):
             stop.wait(20)
         elif not stop.wait(3):
             os.write(3, f"job {job[0]} handled\n".encode())
@@ -48,6 +51,8 @@ if "no-handler" not in traits:
 db = connect()
 if "listens-once" in traits:
     db.execute("LISTEN jobs")
+if "unregisters-all" in traits:
+    db.execute("INSERT INTO node VALUES (pg_backend_pid())")
 while not stop.is_set():
     try:
         work(db)
@@ -55,3 +60,5 @@ while not stop.is_set():
         if "exits" in traits:
             raise
         db = connect()
+if "unregisters-all" in traits:
+    db.execute("DELETE FROM node")

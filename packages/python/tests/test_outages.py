@@ -48,6 +48,13 @@ def test_a_violation(tmp_path, fault, trait, expected):
     assert "crashed in step" not in report
 
 
+def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other(tmp_path):
+    rows = f"{ROWS}; CREATE TABLE node (pid int)"
+    _, report = sweep(tmp_path, "shutdown", "unregisters-all", rows=rows)
+    assert "violated: a worker takes no job" in report
+    assert "was running when another worker shut down" in report
+
+
 @pytest.mark.parametrize(
     ("trait", "expected"), [("sleeps", "drop NEVER"), long("busy", "a job may be stuck")]
 )

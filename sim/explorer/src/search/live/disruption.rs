@@ -15,7 +15,7 @@ use super::plan::{Fault, Injection, Moment, OutageForm, SECOND};
 use super::story::duration;
 use super::waiting::PUNCTUAL_STEPS;
 use crate::runtime::UNHANDLED_SIGNAL_EVENT;
-use crate::state::global::PathAbort;
+use crate::state::global::{PathAbort, Phase};
 use crate::state::live::OUTAGE_START_REQUEST;
 use crate::state::trie::Action;
 
@@ -146,6 +146,14 @@ impl Episode<'_> {
         self.record_injection(fault, worker, after);
         if let Injection::Outage(moment, form) = fault.injection {
             return self.begin_outage(worker, moment, form, fault.length);
+        }
+        // The worker may clean up something that the others need, such as a shared subscription.
+        for other in Vec::from_iter(self.workers()) {
+            if other != worker && self.global.state.processes[other].phase == Phase::Running {
+                self.deployment
+                    .doubts
+                    .note_fault(other, self.deployment.jobs);
+            }
         }
         self.shutdown = Some(Shutdown {
             worker,

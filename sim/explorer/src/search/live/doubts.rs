@@ -1,18 +1,21 @@
-//! Keeps track of the workers that may not have recovered from a lost connection.
+//! Keeps track of the workers that may not have recovered from a fault.
 //!
-//! A worker is *in doubt* from an outage or a lost connection until it finishes a job that was added
-//! later, or is restarted. The module `solo` tests the workers that are still in doubt.
+//! A worker is *in doubt* from an outage, a lost connection or the shutdown of another worker, until it
+//! finishes a job that was added later, or is restarted. The module `solo` tests the workers that are
+//! still in doubt.
 
 use std::collections::BTreeMap;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
-/// The lost connections and failed attempts of a worker that is in doubt.
+/// Why a worker is in doubt.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Doubt {
-    /// The number of jobs that had been added when the worker last lost a connection.
+    /// The number of jobs that had been added when a fault last put the worker in doubt.
     jobs: u32,
+    /// Whether the worker has lost a connection. If not, it is in doubt because another worker has shut down.
+    pub(super) has_lost_connection: bool,
     /// How many of the worker's attempts to connect have failed since it came into doubt.
     pub(super) refusals: u64,
 }
@@ -37,9 +40,23 @@ pub(super) struct Doubts {
 }
 
 impl Doubts {
+    /// Puts a worker in doubt, after `jobs` jobs were added.
+    pub(super) fn note_fault(&mut self, worker: usize, jobs: u32) -> &mut Doubt {
+        let doubt = self.workers.entry(worker).or_default();
+        doubt.jobs = jobs;
+        doubt
+    }
+
+    /// Iterates over the workers that are in doubt because they have lost a connection.
+    pub(super) fn disconnected(&self) -> impl Iterator<Item = (&usize, &Doubt)> {
+        self.workers
+            .iter()
+            .filter(|(_, doubt)| doubt.has_lost_connection)
+    }
+
     /// Records that a worker has lost the `connections`, after `jobs` jobs were added.
     pub(super) fn note_loss(&mut self, worker: usize, connections: &[usize], jobs: u32) {
-        self.workers.entry(worker).or_default().jobs = jobs;
+        self.note_fault(worker, jobs).has_lost_connection = true;
         if self
             .listeners
             .get(&worker)

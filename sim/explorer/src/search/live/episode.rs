@@ -401,11 +401,11 @@ impl<'a> Episode<'a> {
                 return Ok(Outcome::Done);
             }
             if work::is_exhausted() {
-                // The job may only be waiting for a worker that a solo has paused, or that starts late.
+                // The job may only be waiting for a worker that a solo has stopped, or that starts late.
                 let unmet = self
                     .waiting
                     .unmet_condition()
-                    .filter(|_| self.solo_deadline().is_none() && !self.awaits_late_start());
+                    .filter(|_| !self.is_waiting_expected_in_solo() && !self.awaits_late_start());
                 return Ok(Outcome::OutOfBudget(unmet));
             }
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {

@@ -60,6 +60,17 @@ impl Episode<'_> {
         }
     }
 
+    /// Returns whether it is no sign of a bug that the job of a solo is still waiting. That is so while the
+    /// other workers are only paused. It is also so if no fault has struck the tested worker itself, which
+    /// is then most likely a standby that waits for the end of a leader's lease.
+    pub(super) fn is_waiting_expected_in_solo(&self) -> bool {
+        let doubt = self
+            .plan
+            .solo
+            .and_then(|solo| self.deployment.doubts.workers.get(&solo.worker));
+        self.solo_deadline().is_some() || doubt.is_some_and(|doubt| !doubt.has_lost_connection)
+    }
+
     /// Lets the other workers of a solo crash if that is due, and returns whether it was.
     pub(super) fn crash_others(&mut self) -> Result<bool, PathAbort> {
         if self.solo_deadline().is_none_or(|due| due > self.now()) {

@@ -107,10 +107,13 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
     }
 }
 
-/// Describes a worker that has taken no job since it lost a connection. `last` is the index of its
+/// Describes a worker that has taken no job since it came into doubt. `last` is the index of its
 /// last statement in the counterexample, and `is_silent` says that it has sent none after that.
 fn describe_doubt(label: &str, doubt: Doubt, last: Option<usize>, is_silent: bool) -> String {
     let mut text = match doubt.refusals {
+        _ if !doubt.has_lost_connection => {
+            format!("`{label}` was running when another worker shut down")
+        }
         0 => format!("`{label}` lost a connection"),
         1 => format!("`{label}` was refused once"),
         count => format!("`{label}` was refused {count} times"),
@@ -264,7 +267,11 @@ pub(super) fn tell(
                 others.join(" and ")
             )
         }));
-        let fault = failure.fault().map_or("a fault", FaultKind::with_article);
+        let fault = if stall.doubt.has_lost_connection {
+            failure.fault().map_or("a fault", FaultKind::with_article)
+        } else {
+            "the shutdown of another worker"
+        };
         (label.to_string(), fault)
     });
     if let Some(last) = injected_faults.last() {
@@ -280,7 +287,7 @@ pub(super) fn tell(
     if failure.wait_micros.is_some() && stall.is_none() {
         // If a fault strikes during a job, a worker that still polls is probably not the cause.
         let doubts = &failure.deployment.doubts;
-        for (&worker, &doubt) in &doubts.workers {
+        for (&worker, &doubt) in doubts.disconnected() {
             let is_before_fault =
                 |last: &usize| injected_faults.iter().any(|fault| *last < fault.step);
             let is_silent = doubts

@@ -417,7 +417,7 @@ impl Episode<'_> {
         self.deployment.has_doubtful_recovery |= self.waiting.must_yield(step)
             && step.1 == PlaceKind::Write
             && self.waiting.has_periodic_write
-            && !self.deployment.doubts.workers.is_empty()
+            && self.deployment.doubts.disconnected().next().is_some()
             && self.outage.is_none()
             && self.has_missed_polls();
         self.waiting.routine.insert(step);
