@@ -87,6 +87,8 @@ test("a worker that never exits passes, but does not hold", hasVirtualTime ? lon
     setup: "polling/schema.sql",
     enqueue: "INSERT INTO job (id) VALUES ({n})",
     handled: "job {n} acknowledged",
+    // The worker reports a job after it has acknowledged it, so a crash would lose that event.
+    faults: "delay",
     budget: 4000,
     seed: 2,
   };
