@@ -93,9 +93,8 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
         ),
         "POST /threaded": "the test sends the request from another thread",
     }
-    # Three are the pairs of buy, close and restock, and one is that of pay and upload. The test of
-    # spend has other settings.
-    assert objects[-1]["raced"] == 10
+    # Six are the pairs of buy, close, restock and spend, and one is that of pay and upload.
+    assert objects[-1]["raced"] == 13
 
 
 @pytest.mark.long
