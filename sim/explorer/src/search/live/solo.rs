@@ -29,6 +29,20 @@ pub(super) enum SoloStage {
     Restarted(Outcome),
 }
 
+impl SoloStage {
+    /// Returns whether a job that is still waiting at this stage is no sign of a bug. `doubt` is the
+    /// doubt about the tested worker.
+    fn expects_waiting(&self, doubt: Option<&Doubt>) -> bool {
+        match self {
+            Self::Paused(_) => true,
+            // A worker that no fault has struck is most likely a standby, which waits for the end of a
+            // leader's lease.
+            Self::Alone => doubt.is_some_and(|doubt| !doubt.has_lost_connection),
+            Self::Restarted(_) => false,
+        }
+    }
+}
+
 /// A worker that has left the job of its solo waiting.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
@@ -60,15 +74,15 @@ impl Episode<'_> {
         }
     }
 
-    /// Returns whether it is no sign of a bug that the job of a solo is still waiting. That is so while the
-    /// other workers are only paused. It is also so if no fault has struck the tested worker itself, which
-    /// is then most likely a standby that waits for the end of a leader's lease.
+    /// Returns whether this episode is a solo whose job [may be waiting](SoloStage::expects_waiting).
     pub(super) fn is_waiting_expected_in_solo(&self) -> bool {
         let doubt = self
             .plan
             .solo
             .and_then(|solo| self.deployment.doubts.workers.get(&solo.worker));
-        self.solo_deadline().is_some() || doubt.is_some_and(|doubt| !doubt.has_lost_connection)
+        self.solo_stage
+            .as_ref()
+            .is_some_and(|stage| stage.expects_waiting(doubt))
     }
 
     /// Lets the other workers of a solo crash if that is due, and returns whether it was.
@@ -264,5 +278,25 @@ fn solo_plan(worker: usize, patience: i64) -> Plan {
     Plan {
         solo: Some(Solo { worker, patience }),
         ..Plan::orderly(&mut Sampler::new(0, 0), 1, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_may_leave_a_job_waiting_only_until_the_job_is_lost() {
+        let standby = Doubt::default();
+        let mut disconnected = standby;
+        disconnected.has_lost_connection = true;
+        for (stage, expected) in [
+            (SoloStage::Paused(0), [true, true]),
+            (SoloStage::Alone, [true, false]),
+            (SoloStage::Restarted(Outcome::Done), [false, false]),
+        ] {
+            let found = [standby, disconnected].map(|doubt| stage.expects_waiting(Some(&doubt)));
+            assert_eq!(found, expected);
+        }
     }
 }
