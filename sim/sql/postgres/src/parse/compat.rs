@@ -101,25 +101,6 @@ pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Removes `WITHOUT OIDS` after the columns of `CREATE TABLE`. `sqlparser` lacks that clause, and it has
-/// had no effect since PostgreSQL 12 (see `CREATE TABLE` in the manual).
-pub(super) fn drop_without_oids(tokens: &mut Vec<TokenWithSpan>) {
-    let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
-    if !word(0, "CREATE") || !(1..4).any(|i| word(i, "TABLE")) {
-        return;
-    }
-    let mut depth = 0;
-    let end = tokens.iter().position(|t| {
-        depth += i32::from(t.token == Token::LParen) - i32::from(t.token == Token::RParen);
-        depth == 0 && (t.token == Token::RParen || is_keyword(&t.token, "AS"))
-    });
-    if let Some(end) =
-        end.filter(|at| word(at + 1, "WITHOUT") && word(at + 2, "OIDS") && !word(at + 3, "WITH"))
-    {
-        tokens.drain(end + 1..end + 3);
-    }
-}
-
 /// Rewrites `ALTER TYPE .. ADD ATTRIBUTE` and the related actions, which `sqlparser` lacks, as
 /// `ALTER TABLE .. ADD COLUMN`.
 pub(super) fn alter_attributes_as_columns(tokens: &mut [TokenWithSpan]) {

@@ -239,7 +239,6 @@ fn parse_one(
     schema::rewrite_clauses(&mut folded);
     compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);
-    compat::drop_without_oids(&mut folded);
     compat::quote_row_stars(&mut folded);
     compat::parenthesize_star_operands(&mut folded);
     compat::quantify_pattern_operators(&mut folded);

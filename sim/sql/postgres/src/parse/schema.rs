@@ -436,6 +436,7 @@ pub(super) fn rewrite_clauses(tokens: &mut Vec<TokenWithSpan>) {
     {
         return;
     }
+    drop_without_oids(tokens);
     if find(tokens, &["UNLOGGED", "SEQUENCE"]) == Some(1) {
         tokens.remove(1);
     }
@@ -458,6 +459,25 @@ pub(super) fn rewrite_clauses(tokens: &mut Vec<TokenWithSpan>) {
         if let Some(ahead) = find(options, &["UNLOGGED"]).or(find(options, &["LOGGED"])) {
             tokens.remove(at + ahead);
         }
+    }
+}
+
+/// Removes `WITHOUT OIDS` after the columns of `CREATE TABLE`. `sqlparser` lacks that clause, and it has
+/// had no effect since PostgreSQL 12 (see `CREATE TABLE` in the manual).
+fn drop_without_oids(tokens: &mut Vec<TokenWithSpan>) {
+    let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
+    if !word(0, "CREATE") || !(1..4).any(|i| word(i, "TABLE")) {
+        return;
+    }
+    let mut depth = 0;
+    let end = tokens.iter().position(|t| {
+        depth += i32::from(t.token == Token::LParen) - i32::from(t.token == Token::RParen);
+        depth == 0 && (t.token == Token::RParen || is_keyword(&t.token, "AS"))
+    });
+    if let Some(end) =
+        end.filter(|at| word(at + 1, "WITHOUT") && word(at + 2, "OIDS") && !word(at + 3, "WITH"))
+    {
+        tokens.drain(end + 1..end + 3);
     }
 }
 
