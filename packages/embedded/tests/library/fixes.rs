@@ -104,7 +104,7 @@ fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
     } else {
         file.extend(std::mem::take(&mut variant));
     }
-    for key in ["name", "pinned", "expect"] {
+    for key in ["name", "pinned", "expect", "unconfirmable"] {
         file.remove(key);
         variant.remove(key);
     }
