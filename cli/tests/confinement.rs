@@ -20,7 +20,9 @@ fn each_run_changes_its_own_copies_of_the_files() {
             std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0");
         assert!(!is_required, "user namespaces are forbidden");
         // The test harness would capture `eprintln`.
-        writeln!(io::stderr(), "skipped: user namespaces are forbidden").unwrap();
+        io::stderr()
+            .write_all(b"skipped: user namespaces are forbidden\n")
+            .unwrap();
         return;
     }
     let project = directory();

@@ -34,7 +34,9 @@ fn can_copy() -> bool {
             std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0");
         assert!(!is_required, "programs cannot be confined");
         // The test harness would capture `eprintln`.
-        writeln!(io::stderr(), "skipped: programs cannot be confined").unwrap();
+        io::stderr()
+            .write_all(b"skipped: programs cannot be confined\n")
+            .unwrap();
     }
     can_copy
 }
