@@ -233,6 +233,16 @@ impl Scanning {
                  DATABASE_URL, and Rowlock redirects it to its temporary server. Otherwise use the \
                  DATABASE_URL that Rowlock sets, or leave the route out with `--exclude`"
             }
+            (false, true) if address.is_name_server() => {
+                "that is a name server, so the application has looked up a host name. If that host \
+                 is a database, use the ORM's connection instead. Otherwise mock the call, or name \
+                 a local fake with `--rowlock-allow-service HOST:PORT`"
+            }
+            (false, false) if address.is_name_server() => {
+                "that is a name server, so the application has looked up a host name. If that host \
+                 is a database, use the DATABASE_URL that Rowlock sets instead. Otherwise turn the \
+                 call off, or name a local fake with `--allow-service HOST:PORT`"
+            }
             (false, true) => {
                 "if that address is a database, use the ORM's connection instead, which Rowlock \
                  redirects. For another kind of service, pass `--rowlock-trust-service ADDRESS` if \
@@ -371,6 +381,16 @@ mod tests {
             let denials = lock(&scanning.denial_by_thread);
             let target = &denials[&thread::current().id()].attempt.target;
             assert_eq!(*target, Target::File(kept.into()));
+        }
+    }
+
+    #[test]
+    fn the_advice_on_a_name_server_is_about_the_host_that_was_looked_up() {
+        let address = Address::Ip("192.0.2.1:53".parse().unwrap());
+        for is_pytest in [false, true] {
+            let advice = Scanning::default().advice(&address, is_pytest);
+            assert!(advice.contains("looked up a host name"), "{advice}");
+            assert_eq!(advice.contains("--rowlock-"), is_pytest, "{advice}");
         }
     }
 

@@ -229,7 +229,14 @@ pub struct Attempt {
 impl Attempt {
     /// Returns whether the denied attempt was a DNS query.
     pub fn is_lookup(&self) -> bool {
-        matches!(self.target, Target::Socket(Address::Ip(to)) if to.port() == DNS_PORT)
+        matches!(&self.target, Target::Socket(address) if address.is_name_server())
+    }
+}
+
+impl Address {
+    /// Returns whether this address has the port of a DNS server.
+    pub fn is_name_server(&self) -> bool {
+        matches!(self, Address::Ip(to) if to.port() == DNS_PORT)
     }
 }
 
