@@ -207,6 +207,9 @@ fn omits_the_default_delay() -> TestResult {
     let (cases, errors) = check(&[text, without_delays], &["--allow-programs"], 3)?;
     assert_case(&cases[0], "incomplete", "notes", "cannot explore delays");
     assert_case(&cases[0], "incomplete", "notes", "`bounds.faults = ");
+    let notes = cases[0]["notes"].to_string();
+    let (_, later) = notes.split_once("continued on").expect("a reason is given");
+    assert!(later.contains("`bounds.faults = "), "{notes}");
     assert_case(&cases[1], "holds", "notes", "continued on");
     assert!(errors.contains("restarted for every order"), "{errors}");
     Ok(())

@@ -560,8 +560,10 @@ impl Backend for Server<'_> {
                         .conclude(&mut found, &result.coverage);
                 }
                 self.result = Some(result);
-                let mut notes = found.notes.clone();
-                notes.extend(self.origin(&found.verdict).map(Note::hint));
+                // The reason for a move to a server comes first, because fixing that cause makes the later
+                // advice unnecessary.
+                let mut notes = Vec::from_iter(self.origin(&found.verdict).map(Note::hint));
+                notes.extend(found.notes.iter().cloned());
                 CaseOutcome::Done(found, notes)
             }
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
