@@ -752,7 +752,10 @@ fn update(frame: &Frame, columns: &[&str], room: usize, count: usize) -> Option<
 
 /// Returns the arguments of a statement in brackets, cut to `limit` columns, after a space.
 fn arguments(statement: &Statement, limit: usize) -> String {
-    let args = Vec::from_iter(statement.args.iter().map(|arg| one_line(&arg.to_string())));
+    let args = Vec::from_iter(statement.args.iter().map(|arg| match arg.as_str() {
+        Some("") => "''".to_owned(),
+        _ => one_line(&arg.to_string()),
+    }));
     if args.is_empty() {
         String::new()
     } else {
@@ -817,6 +820,17 @@ fn shorten_output(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_argument_is_visible() {
+        let statement = Statement {
+            kind: StatementKind::Sql,
+            sql: "SELECT $1, $2".into(),
+            args: vec!["".into(), "mail".into()],
+            batch: false,
+        };
+        assert_eq!(arguments(&statement, 80), " ['', mail]");
+    }
 
     #[test]
     fn a_long_line_of_a_package_keeps_the_package_and_the_file() {
