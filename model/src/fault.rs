@@ -237,7 +237,7 @@ pub struct FaultRow {
     /// The number of [episodes](crate::live) in which such a fault has struck.
     pub episodes: u64,
     /// The number of *points* at which episodes can inject the fault. A point is a distinct write or
-    /// event of a worker.
+    /// event of a worker, or for some faults a query before its handler.
     pub points: u64,
     /// The number of those points at which the fault has struck.
     pub points_hit: u64,

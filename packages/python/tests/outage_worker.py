@@ -16,6 +16,8 @@ IS_REGISTERED = "SELECT 1 FROM node WHERE pid = pg_backend_pid()"
 
 traits = set(sys.argv[1:])
 stop = threading.Event()
+if "locks" in traits:
+    CLAIM = "SELECT id FROM job WHERE pg_try_advisory_lock(id) LIMIT 1 FOR UPDATE"
 
 
 def connect():

@@ -23,7 +23,7 @@ def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS, is_whole=
     faults = sorted({"delay", fault})
     extent = "--budget=12000" if is_whole else f"--only-series={len(faults) + 1}"
     command += [f"--faults={','.join(faults)}", extent, *options]
-    command += ["--", sys.executable, worker, trait]
+    command += ["--", sys.executable, worker, *trait.split()]
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     return result.returncode, " ".join((result.stdout + result.stderr).split())
 
@@ -37,6 +37,7 @@ def long(*values):
     [
         ("outage", "gives-up", "was refused 100 times, and has finished no new job since"),
         ("shutdown", "discards", "shutdown NEVER"),
+        ("shutdown", "locks discards", "shutdown NEVER"),
     ],
 )
 def test_a_violation(tmp_path, fault, trait, expected):
@@ -46,6 +47,25 @@ def test_a_violation(tmp_path, fault, trait, expected):
     assert ("and ends within a second" in report) == (fault == "shutdown"), report
     # The other worker is made to crash only in order to test the stalled one.
     assert "crashed in step" not in report
+
+
+PREPARING_WORKER = """
+import os, time, psycopg
+db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+while True:
+    with db.transaction():
+        if job := db.execute("SELECT id FROM job LIMIT 1 FOR UPDATE SKIP LOCKED").fetchone():
+            os.write(3, f"job {job[0]} handled\\n".encode())
+            db.execute("DELETE FROM job WHERE id = %s", job, prepare=True)
+    time.sleep(20)
+"""
+
+
+def test_a_statement_is_one_point_whether_or_not_it_was_just_prepared(tmp_path):
+    worker = tmp_path / "worker.py"
+    worker.write_text(PREPARING_WORKER)
+    _, report = sweep(tmp_path, "crash", "", worker=worker)
+    assert "at 3 of 3 points" in report
 
 
 def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other(tmp_path):

@@ -18,7 +18,7 @@ use super::claims::Claims;
 use super::disruption::{Outage, Shutdown};
 use super::doubts::Doubts;
 use super::evidence::{Evidence, REPETITIONS_MAX};
-use super::places::{self, Place, PlaceKind};
+use super::places::{self, LeadIns, Place, PlaceKind};
 use super::plan::{
     Arrival, Fault, Injection, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
@@ -146,8 +146,8 @@ pub(super) struct Deployment {
     events: BTreeMap<Arc<str>, u32>,
     /// The events that have reported a job as handled, if the contract of a job queue is checked.
     handled_events: BTreeSet<Arc<str>>,
-    /// For each connection, the digest that identifies the text of its last statement.
-    last_sites: BTreeMap<usize, u64>,
+    /// For each connection, the digest that identifies the text of the last statement that it has executed.
+    last_sites: BTreeMap<usize, Option<u64>>,
     pub(super) injected_faults: Vec<InjectedFault>,
     /// The index in the path of each step in which a worker has committed changes.
     pub(super) commits: BTreeSet<usize>,
@@ -177,6 +177,8 @@ pub(super) struct Tally {
     pub(super) faults: FaultTable,
     /// The distinct places, in the order in which they were first seen.
     pub(super) places: Vec<Place>,
+    /// The [lead-ins](LeadIns) of the workers that went on to finish a job without a fault.
+    pub(super) lead_ins: BTreeSet<Place>,
     /// What became of the fault of the latest episode.
     pub(super) strike: Strike,
     pub(super) steps: u64,
@@ -204,6 +206,14 @@ pub(super) struct Tally {
     pub(super) handlers: BTreeSet<usize>,
 }
 
+impl Tally {
+    fn add_place(&mut self, place: Place) {
+        if !self.places.contains(&place) {
+            self.places.push(place);
+        }
+    }
+}
+
 /// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
 /// most one fault, and lasts until the jobs are done.
 pub(super) struct Episode<'a> {
@@ -226,6 +236,7 @@ pub(super) struct Episode<'a> {
     pub(super) postponed: Option<(Fault, usize, Option<usize>)>,
     pub(super) solo_stage: Option<SoloStage>,
     pub(super) claims: Claims,
+    lead_ins: LeadIns,
     /// Whether a worker has satisfied the end conditions since [`check_end`](Self::check_end) last ran.
     pub(super) has_finished_jobs: bool,
     /// The fault that is planned for this episode, or `None` once it has been injected.
@@ -364,6 +375,7 @@ impl<'a> Episode<'a> {
             postponed: None,
             solo_stage: plan.solo.map(|solo| SoloStage::Paused(now + solo.patience)),
             claims: Claims::default(),
+            lead_ins: LeadIns::default(),
             has_finished_jobs: false,
             fault: plan.fault,
             sampler: Sampler::new(plan.seed, 0),
@@ -747,8 +759,17 @@ impl<'a> Episode<'a> {
         (site, connection): (u64, Option<usize>),
     ) -> Option<Fault> {
         let previous = connection.and_then(|at| {
-            let previous = self.deployment.last_sites.insert(at, site);
-            previous.filter(|_| self.global.db.has_transaction(self.global.server_id(at)))
+            let last = self.deployment.last_sites.entry(at).or_default();
+            let previous =
+                last.filter(|_| self.global.db.has_transaction(self.global.server_id(at)));
+            // A driver may prepare a statement only once per connection. Its first execution would
+            // then be a place of its own, which no later fault could reach.
+            *last = if places::only_prepares(self.global, choice) {
+                previous
+            } else {
+                Some(site)
+            };
+            previous
         });
         if connection.is_some() {
             self.waiting
@@ -785,15 +806,17 @@ impl<'a> Episode<'a> {
             self.end_delay();
         }
         // If no process adds jobs, the start-up of a worker cannot be distinguished from its work
-        // until the first write or event, so earlier steps are not recorded as places. That loses
-        // nothing: a fault after the read that finds the first job is equivalent to one before the
-        // next write or event.
+        // until the first write or event, so earlier steps become places only if they are lead-ins.
         let is_starting = self.deployment.producer.is_none()
             && self.deployment.commits.is_empty()
             && self.deployment.events.is_empty()
             && !place.is_work();
-        if self.plan.fault.is_none() && !is_starting && !self.tally.places.contains(&place) {
-            self.tally.places.push(place);
+        if self.plan.fault.is_none() && !is_starting {
+            self.tally.add_place(place);
+        }
+        // In a batch, the wait between two jobs would look like a part of the second handler.
+        if self.plan.fault.is_none() && self.plan.arrivals.len() <= 1 {
+            self.lead_ins.record(process, self.now(), place);
         }
         let fault = self.fault.filter(|fault| fault.place == place)?;
         // This becomes `Hit` once the fault has been injected.
@@ -1106,6 +1129,10 @@ impl<'a> Episode<'a> {
             result => result.map(|_| true)?,
         };
         if self.has_finished_jobs {
+            for place in self.lead_ins.before(process, self.now()) {
+                self.tally.add_place(place);
+                self.tally.lead_ins.insert(place);
+            }
             self.tally
                 .handlers
                 .insert(self.global.config.actors[process].trie);

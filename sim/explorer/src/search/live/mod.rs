@@ -461,6 +461,7 @@ impl<'a> SeriesRun<'a> {
             if self.profile.places.get().is_none() {
                 // A later fault cannot hit a statement or event that occurs only at startup.
                 self.tally.places.clear();
+                self.tally.lead_ins.clear();
                 // A worker may send one statement for a single job, and another for a batch.
                 self.play(faultless(sampler, 1, 0), progress)?;
                 self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
@@ -470,6 +471,11 @@ impl<'a> SeriesRun<'a> {
                 .places
                 .get_or_init(|| self.tally.places.clone());
             self.tally.places.clone_from(places);
+            let lead_ins = self
+                .profile
+                .lead_ins
+                .get_or_init(|| self.tally.lead_ins.clone());
+            self.tally.lead_ins.clone_from(lead_ins);
             let handlers = self
                 .profile
                 .handlers
@@ -490,7 +496,10 @@ impl<'a> SeriesRun<'a> {
         match series.fault {
             Some(kind) if series.is_sweep => {
                 let longest = max_length(kind, &self.run.bounds);
-                let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
+                let Tally {
+                    places, lead_ins, ..
+                } = &self.tally;
+                let mut sweep = Sweep::new(kind, places, lead_ins, longest, has_producer);
                 self.sweep(&mut sweep, kind, end, sampler, progress)?;
                 swept = Some((sweep, kind, end.saturating_sub(work::spent())));
             }

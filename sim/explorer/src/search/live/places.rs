@@ -5,10 +5,11 @@
 //! rarely hit a job. Instead, the episodes without a fault collect the *distinct* events and
 //! statements, and a fault is aimed at one of those.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 
 use rowlock_model::Outcome;
-use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::{Choice, ProtocolStep, Statement, StatementKind};
 use rowlock_model::sql_text::{self, Verb};
 use rustc_hash::FxBuildHasher;
 
@@ -53,6 +54,32 @@ impl Place {
     }
 }
 
+/// Finds the *lead-ins* of an episode: the statements after which a worker may be waiting inside its handler.
+///
+/// Rowlock sees a handler only when it ends, so each earlier wait of its worker may belong to it. The lead-in
+/// of a wait is the last statement before it that changes or returns rows. For example, a worker may claim a
+/// job with `SELECT ... FOR UPDATE`, wait for a mail server, and write only after that.
+#[derive(Debug, Default)]
+pub(super) struct LeadIns {
+    /// The key has the index of a worker, and a time at which it was active, in microseconds.
+    by_activity: BTreeMap<(usize, i64), Place>,
+}
+
+impl LeadIns {
+    /// Records that a worker has reached `place` at the time `now`.
+    pub(super) fn record(&mut self, worker: usize, now: i64, place: Place) {
+        if matches!(place.kind, PlaceKind::Write | PlaceKind::Read) {
+            self.by_activity.insert((worker, now), place);
+        }
+    }
+
+    /// Iterates over the lead-ins of the waits that a worker has begun before the time `now`.
+    pub(super) fn before(&self, worker: usize, now: i64) -> impl Iterator<Item = Place> {
+        let earlier = (worker, i64::MIN)..(worker, now);
+        self.by_activity.range(earlier).map(|(_, place)| *place)
+    }
+}
+
 /// Hashes the index of a program together with those of `words` that contain no digit. Words with
 /// digits are mostly values and generated names, which differ between executions of the same code.
 fn digest_of_names<'a>(program: usize, words: impl Iterator<Item = &'a str>) -> u64 {
@@ -63,11 +90,10 @@ fn digest_of_names<'a>(program: usize, words: impl Iterator<Item = &'a str>) -> 
 /// Returns a digest of the program and of the text of the statement or the event that a step
 /// performs, if it performs one.
 pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
-    let (program, node, request) = global.request_site(choice)?;
+    let (program, ..) = global.request_site(choice)?;
     match global.action_of(choice)? {
         Action::Run(..) => {
-            let node = global.tries[program].node(node);
-            let statement = node.host_request(node.find(request)?.0).statement()?;
+            let statement = statement(global, choice)?;
             let words = sql_text::words(&statement.sql, global.db.dialect());
             Some(digest_of_names(program, words))
         }
@@ -80,6 +106,18 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
         }
         _ => None,
     }
+}
+
+fn statement(global: &GlobalState, choice: Choice) -> Option<Statement> {
+    let (program, node, request) = global.request_site(choice)?;
+    let node = global.tries[program].node(node);
+    node.host_request(node.find(request)?.0).statement()
+}
+
+/// Returns whether a step only prepares a statement.
+pub(super) fn only_prepares(global: &GlobalState, choice: Choice) -> bool {
+    statement(global, choice)
+        .is_some_and(|sent| sent.kind == StatementKind::Protocol(ProtocolStep::Parse))
 }
 
 /// Classifies a step that sends a statement or reports an event. To see whether a statement changes
@@ -97,5 +135,37 @@ pub(super) fn kind(global: &mut GlobalState, choice: Choice) -> PlaceKind {
         }
         Some(Outcome::Done(result)) if !result.rows.is_empty() => PlaceKind::Read,
         _ => PlaceKind::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lead_in_is_the_last_statement_with_rows_before_a_wait() {
+        use PlaceKind::{Other, Read, Write};
+        let steps = [
+            (0, 0, Read),
+            (0, 0, Read),
+            (0, 0, Other),
+            (1, 0, Write),
+            (0, 5, Write),
+            (0, 5, Read),
+            (0, 7, Other),
+            (0, 9, Write),
+        ];
+        let mut lead_ins = LeadIns::default();
+        for (site, (worker, now, kind)) in (1..).zip(steps) {
+            let place = Place {
+                program: 0,
+                site,
+                previous: None,
+                kind,
+            };
+            lead_ins.record(worker, now, place);
+        }
+        let sites = lead_ins.before(0, 9).map(|place| place.site);
+        assert_eq!(Vec::from_iter(sites), [2, 6]);
     }
 }

@@ -16,6 +16,8 @@ pub struct WorkerProfile {
     /// The statements and events of workers that get jobs from a producer. Finding them takes many
     /// steps, so only the first series does that.
     pub(super) places: OnceCell<Vec<Place>>,
+    /// The [lead-ins](super::places::LeadIns) among those places.
+    pub(super) lead_ins: OnceCell<BTreeSet<Place>>,
     /// The programs that have finished a job while those places were found.
     pub(super) handlers: OnceCell<BTreeSet<usize>>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.

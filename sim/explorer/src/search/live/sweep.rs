@@ -76,11 +76,14 @@ impl Sweep {
     /// The budget can end a sweep early, so it begins at the last write before the handler: a fault
     /// there loses the job if that write or an earlier one has acknowledged it. The earlier places
     /// follow in reverse order, then the handler, the job's other steps and periodic maintenance.
+    /// If no write precedes the handler, the sweep begins at the last query before it.
     ///
+    /// An outage or a shutdown also strikes in the wait after each of the [`lead_ins`](super::places::LeadIns).
     /// A pause or an outage lasts for up to `longest` microseconds.
     pub(super) fn new(
         kind: FaultKind,
         places: &[Place],
+        lead_ins: &BTreeSet<Place>,
         longest: i64,
         has_producer: bool,
     ) -> Sweep {
@@ -123,9 +126,13 @@ impl Sweep {
             .iter()
             .position(|place| place.kind == PlaceKind::Event);
         let is_write = |place: &Place| place.kind == PlaceKind::Write;
-        // The handler follows this write.
+        // The handler follows this statement.
         let claim = match handler {
-            Some(handler) => places[..handler].iter().rposition(is_write),
+            Some(handler) => {
+                let earlier = || places[..handler].iter();
+                let query = earlier().rposition(|place| place.kind == PlaceKind::Read);
+                earlier().rposition(is_write).or(query)
+            }
             None => places.iter().position(is_write),
         };
         let restart = |moment, length| {
@@ -156,12 +163,17 @@ impl Sweep {
             places.rotate_left(claim.unwrap_or(0));
         }
         for (at, place) in places {
+            let is_lead_in = Some(at) == claim || lead_ins.contains(&place);
             for &(mut injection, is_after) in ways {
                 let is_point = match place.kind {
-                    _ if injection.moment() == Some(Moment::NextWait) => Some(at) == claim,
+                    _ if injection.moment() == Some(Moment::NextWait) => is_lead_in,
                     // An outage after a write is like one in the handler, or at the next statement.
                     PlaceKind::Write => !matches!(injection, Injection::Outage(Moment::After, _)),
                     PlaceKind::Event => !injection.needs_statement(),
+                    // The handler may then start although its worker is already stopping.
+                    PlaceKind::Read if injection == Injection::Shutdown(Moment::InFlight) => {
+                        is_lead_in
+                    }
                     // A query that fetches or locks the job can time out, and still start the handler.
                     PlaceKind::Read => injection == Injection::SlowReply && Some(at) < handler,
                     PlaceKind::Other => false,
@@ -295,6 +307,16 @@ mod tests {
     }
 
     fn sweep_of(kind: FaultKind, places: &[PlaceKind], has_producer: bool) -> Sweep {
+        sweep_with_lead_ins(kind, places, &[], has_producer)
+    }
+
+    /// `lead_ins` are positions in `places`, counted from 1.
+    fn sweep_with_lead_ins(
+        kind: FaultKind,
+        places: &[PlaceKind],
+        lead_ins: &[u64],
+        has_producer: bool,
+    ) -> Sweep {
         let places = (1..).zip(places.iter().copied());
         let places = places.map(|(site, kind)| Place {
             program: 0,
@@ -302,9 +324,13 @@ mod tests {
             previous: None,
             kind,
         });
+        let lead_ins = places
+            .clone()
+            .filter(|place| lead_ins.contains(&place.site));
         Sweep::new(
             kind,
             &Vec::from_iter(places),
+            &lead_ins.collect(),
             2 * BRIEF_OUTAGE,
             has_producer,
         )
@@ -390,6 +416,26 @@ mod tests {
             });
         }
         assert_eq!(sweep.coverage(), (2, 2));
+    }
+
+    #[test]
+    fn a_shutdown_strikes_in_each_wait_before_the_handler_ends() {
+        use Moment::{InFlight, NextWait};
+        use PlaceKind::{Event, Read, Write};
+        let aims = |places: &[PlaceKind], lead_ins: &[u64], moment| {
+            let mut sweep = sweep_with_lead_ins(FaultKind::Shutdown, places, lead_ins, true);
+            sweep
+                .remaining
+                .retain(|fault| fault.injection.moment() == Some(moment));
+            sites(&mut sweep, |_| Strike::Hit)
+        };
+        let claims_with_query = [Read, Read, Event, Write];
+        assert_eq!(aims(&claims_with_query, &[2], NextWait), [2]);
+        assert_eq!(aims(&claims_with_query, &[], InFlight), [2, 4]);
+        let writes_after_waiting = [Write, Write, Event];
+        assert_eq!(aims(&writes_after_waiting, &[1], NextWait), [2, 1]);
+        let reports_nothing = [Write, Read, Write];
+        assert_eq!(aims(&reports_nothing, &[2], NextWait), [1, 2]);
     }
 
     #[test]
