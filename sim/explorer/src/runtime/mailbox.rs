@@ -153,6 +153,14 @@ impl HostRequest {
         }
     }
 
+    /// Returns whether the request analyzes its statement without executing it.
+    pub(crate) fn only_prepares(&self) -> bool {
+        let HostRequest::Client(_, request) = self else {
+            return false;
+        };
+        matches!(&**request, ClientRequest::Extended(step, _) if step.action == ExtendedAction::Describe)
+    }
+
     /// Returns the request as a schedule records it.
     pub(crate) fn statement(&self) -> Option<Statement> {
         let without_sql = |step| Statement {

@@ -29,7 +29,9 @@ use super::sweep::Strike;
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
 use crate::property::check::PropertyChecker;
-use crate::runtime::{EmittedEvent, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT};
+use crate::runtime::{
+    EmittedEvent, HostRequest, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT,
+};
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
@@ -764,7 +766,8 @@ impl<'a> Episode<'a> {
                 last.filter(|_| self.global.db.has_transaction(self.global.server_id(at)));
             // A driver may prepare a statement only once per connection. Its first execution would
             // then be a place of its own, which no later fault could reach.
-            *last = if places::only_prepares(self.global, choice) {
+            let request = places::request(self.global, choice);
+            *last = if request.is_some_and(HostRequest::only_prepares) {
                 previous
             } else {
                 Some(site)

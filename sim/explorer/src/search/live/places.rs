@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 
 use rowlock_model::Outcome;
-use rowlock_model::schedule::{Choice, ProtocolStep, Statement, StatementKind};
+use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::{self, Verb};
 use rustc_hash::FxBuildHasher;
 
-use crate::runtime::response_outcome;
+use crate::runtime::{HostRequest, response_outcome};
 use crate::state::global::GlobalState;
 use crate::state::trie::Action;
 
@@ -93,7 +93,7 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
     let (program, ..) = global.request_site(choice)?;
     match global.action_of(choice)? {
         Action::Run(..) => {
-            let statement = statement(global, choice)?;
+            let statement = request(global, choice)?.statement()?;
             let words = sql_text::words(&statement.sql, global.db.dialect());
             Some(digest_of_names(program, words))
         }
@@ -108,16 +108,11 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
     }
 }
 
-fn statement(global: &GlobalState, choice: Choice) -> Option<Statement> {
+/// Returns the request of a program that a step performs, if it performs one.
+pub(super) fn request(global: &GlobalState, choice: Choice) -> Option<&HostRequest> {
     let (program, node, request) = global.request_site(choice)?;
     let node = global.tries[program].node(node);
-    node.host_request(node.find(request)?.0).statement()
-}
-
-/// Returns whether a step only prepares a statement.
-pub(super) fn only_prepares(global: &GlobalState, choice: Choice) -> bool {
-    statement(global, choice)
-        .is_some_and(|sent| sent.kind == StatementKind::Protocol(ProtocolStep::Parse))
+    Some(node.host_request(node.find(request)?.0))
 }
 
 /// Classifies a step that sends a statement or reports an event. To see whether a statement changes

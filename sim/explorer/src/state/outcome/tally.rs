@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 
 use rowlock_engine::database::Response;
-use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::{DbError, Dialect, ErrorClass, http};
 use rowlock_oracle::{Answer, Event, Exchange, StatementSummary};
 
@@ -61,14 +60,6 @@ pub(crate) enum Lapse {
     LongerJump,
     /// A sleep or a timeout ends.
     Wait,
-}
-
-/// Returns whether a request analyzes its statement without executing it.
-fn only_describes(request: &HostRequest) -> bool {
-    let HostRequest::Client(_, request) = request else {
-        return false;
-    };
-    matches!(&**request, ClientRequest::Extended(step, _) if step.action == ExtendedAction::Describe)
 }
 
 impl GlobalState {
@@ -194,7 +185,7 @@ impl GlobalState {
         let node = self.node(process);
         let sent = node.find(request).map(|(at, _)| node.host_request(at));
         let error = response.error();
-        let sent = sent.filter(|sent| error.is_some() || !only_describes(sent));
+        let sent = sent.filter(|sent| error.is_some() || !sent.only_prepares());
         let Some(sql) = sent.and_then(HostRequest::sql).cloned() else {
             return;
         };
