@@ -18,7 +18,7 @@ use super::claims::Claims;
 use super::disruption::{Outage, Shutdown};
 use super::doubts::Doubts;
 use super::evidence::{Evidence, REPETITIONS_MAX};
-use super::places::{self, LeadIns, Place, PlaceKind};
+use super::places::{self, LeadIns, Place, PlaceKind, Places};
 use super::plan::{
     Arrival, Fault, Injection, MILLISECOND, Moment, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
@@ -177,10 +177,7 @@ pub(super) struct Deployment {
 pub(super) struct Tally {
     pub(super) counts: LiveCounts,
     pub(super) faults: FaultTable,
-    /// The distinct places, in the order in which they were first seen.
-    pub(super) places: Vec<Place>,
-    /// The [lead-ins](LeadIns) of the workers that went on to finish a job without a fault.
-    pub(super) lead_ins: BTreeSet<Place>,
+    pub(super) places: Places,
     /// What became of the fault of the latest episode.
     pub(super) strike: Strike,
     pub(super) steps: u64,
@@ -206,14 +203,6 @@ pub(super) struct Tally {
     /// The programs that are known to finish jobs, because a step of theirs has satisfied the end
     /// conditions. Each is given by its index among the process specifications.
     pub(super) handlers: BTreeSet<usize>,
-}
-
-impl Tally {
-    fn add_place(&mut self, place: Place) {
-        if !self.places.contains(&place) {
-            self.places.push(place);
-        }
-    }
 }
 
 /// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
@@ -815,7 +804,7 @@ impl<'a> Episode<'a> {
             && self.deployment.events.is_empty()
             && !place.is_work();
         if self.plan.fault.is_none() && !is_starting {
-            self.tally.add_place(place);
+            self.tally.places.add(place);
         }
         // In a batch, the wait between two jobs would look like a part of the second handler.
         if self.plan.fault.is_none() && self.plan.arrivals.len() <= 1 {
@@ -1133,8 +1122,7 @@ impl<'a> Episode<'a> {
         };
         if self.has_finished_jobs {
             for place in self.lead_ins.before(process, self.now()) {
-                self.tally.add_place(place);
-                self.tally.lead_ins.insert(place);
+                self.tally.places.add_lead_in(place);
             }
             self.tally
                 .handlers

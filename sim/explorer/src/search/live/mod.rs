@@ -48,7 +48,7 @@ use rowlock_model::work::{self, Allowance};
 use rowlock_model::{Dialect, Property};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
-use self::places::Place;
+use self::places::{Place, Places};
 use self::plan::{
     Arrival, CONFIRMABLE_WAITS, FINAL_SETTLING, MILLISECOND, Moment, Plan, RACE_GATHERING,
     SETTLING, Sampler, max_delay, max_length,
@@ -460,8 +460,7 @@ impl<'a> SeriesRun<'a> {
             self.play(Plan::orderly(sampler, 1, None), progress)?;
             if self.profile.places.get().is_none() {
                 // A later fault cannot hit a statement or event that occurs only at startup.
-                self.tally.places.clear();
-                self.tally.lead_ins.clear();
+                self.tally.places = Places::default();
                 // A worker may send one statement for a single job, and another for a batch.
                 self.play(faultless(sampler, 1, 0), progress)?;
                 self.play(faultless(sampler, sweep::BATCH_JOBS, SETTLING), progress)?;
@@ -471,11 +470,6 @@ impl<'a> SeriesRun<'a> {
                 .places
                 .get_or_init(|| self.tally.places.clone());
             self.tally.places.clone_from(places);
-            let lead_ins = self
-                .profile
-                .lead_ins
-                .get_or_init(|| self.tally.lead_ins.clone());
-            self.tally.lead_ins.clone_from(lead_ins);
             let handlers = self
                 .profile
                 .handlers
@@ -496,16 +490,13 @@ impl<'a> SeriesRun<'a> {
         match series.fault {
             Some(kind) if series.is_sweep => {
                 let longest = max_length(kind, &self.run.bounds);
-                let Tally {
-                    places, lead_ins, ..
-                } = &self.tally;
-                let mut sweep = Sweep::new(kind, places, lead_ins, longest, has_producer);
+                let mut sweep = Sweep::new(kind, &self.tally.places, longest, has_producer);
                 self.sweep(&mut sweep, kind, end, sampler, progress)?;
                 swept = Some((sweep, kind, end.saturating_sub(work::spent())));
             }
             kind => {
                 for _ in (0..RANDOM_EPISODES).take_while(|_| work::spent() < end) {
-                    let places = &self.tally.places;
+                    let places = self.tally.places.all();
                     let plan = Plan::draw(sampler, kind, &self.run.bounds, places, has_producer);
                     self.play(plan, progress)?;
                 }
@@ -581,7 +572,7 @@ impl<'a> SeriesRun<'a> {
         let global = &self.run.global;
         let is_once =
             global.has_contract() && self.tally.faults.row(Some(kind)).repetition.is_none();
-        let place = sweep::acknowledgment(self.profile.places.get()?)?;
+        let place = sweep::acknowledgment(self.profile.places.get()?.all())?;
         let instances = global
             .config
             .actors

@@ -5,7 +5,7 @@
 //! rarely hit a job. Instead, the episodes without a fault collect the *distinct* events and
 //! statements, and a fault is aimed at one of those.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
 use rowlock_model::Outcome;
@@ -39,9 +39,9 @@ pub(super) struct Place {
     /// A hash that identifies the program and the text of the statement or event, without variable
     /// parts such as numbers. It is computed by [`site`].
     pub(super) site: u64,
-    /// The digest of the previous statement in the same transaction, if there is one. It
+    /// The digest of the statement that the same transaction has executed last, if there is one. It
     /// distinguishes statements with the same text, such as the `COMMIT` of two different
-    /// transactions.
+    /// transactions. A request that only prepares a statement does not count.
     pub(super) previous: Option<u64>,
     pub(super) kind: PlaceKind,
 }
@@ -51,6 +51,37 @@ impl Place {
     /// claiming, handling or finishing a job, and not just polling.
     pub(super) fn is_work(self) -> bool {
         matches!(self.kind, PlaceKind::Event | PlaceKind::Write)
+    }
+}
+
+/// The places that the episodes without a fault have reached.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Places {
+    /// The distinct places, in the order in which they were first seen.
+    all: Vec<Place>,
+    /// The [lead-ins](LeadIns) of the workers that went on to finish a job. Each of them is in `all` too.
+    lead_ins: BTreeSet<Place>,
+}
+
+impl Places {
+    pub(super) fn add(&mut self, place: Place) {
+        if !self.all.contains(&place) {
+            self.all.push(place);
+        }
+    }
+
+    pub(super) fn add_lead_in(&mut self, place: Place) {
+        self.add(place);
+        self.lead_ins.insert(place);
+    }
+
+    /// Returns the distinct places, in the order in which they were first seen.
+    pub(super) fn all(&self) -> &[Place] {
+        &self.all
+    }
+
+    pub(super) fn is_lead_in(&self, place: Place) -> bool {
+        self.lead_ins.contains(&place)
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
-use super::places::Place;
+use super::places::Places;
 use super::plan::SECOND;
 
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
@@ -15,9 +15,7 @@ use super::plan::SECOND;
 pub struct WorkerProfile {
     /// The statements and events of workers that get jobs from a producer. Finding them takes many
     /// steps, so only the first series does that.
-    pub(super) places: OnceCell<Vec<Place>>,
-    /// The [lead-ins](super::places::LeadIns) among those places.
-    pub(super) lead_ins: OnceCell<BTreeSet<Place>>,
+    pub(super) places: OnceCell<Places>,
     /// The programs that have finished a job while those places were found.
     pub(super) handlers: OnceCell<BTreeSet<usize>>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.

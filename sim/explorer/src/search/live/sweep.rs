@@ -1,4 +1,5 @@
-//! The *sweep*, which injects one kind of fault at each write and each event of the workers.
+//! The *sweep*, which injects one kind of fault at each write and each event of the workers. Some faults
+//! also strike at the queries before a handler, such as a claim with `SELECT ... FOR UPDATE`.
 //!
 //! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
 //! between the claim and the handler. Random faults can miss that point for dozens of episodes.
@@ -9,7 +10,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
-use super::places::{Place, PlaceKind};
+use super::places::{Place, PlaceKind, Places};
 use super::plan::{
     BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, SETTLING, Wakener, max_delay, max_length,
 };
@@ -70,23 +71,17 @@ pub(super) fn acknowledgment(places: &[Place]) -> Option<Place> {
 }
 
 impl Sweep {
-    /// Plans the faults of one kind for the writes and events among `places`, which are in the order
-    /// in which the workers reach them after a job arrives.
+    /// Plans the faults of one kind for the points among the places that were `seen`. Those must be in
+    /// the order in which the workers reach them after a job arrives.
     ///
     /// The budget can end a sweep early, so it begins at the last write before the handler: a fault
     /// there loses the job if that write or an earlier one has acknowledged it. The earlier places
     /// follow in reverse order, then the handler, the job's other steps and periodic maintenance.
     /// If no write precedes the handler, the sweep begins at the last query before it.
     ///
-    /// An outage or a shutdown also strikes in the wait after each of the [`lead_ins`](super::places::LeadIns).
+    /// An outage or a shutdown also strikes in the wait after each [lead-in](super::places::LeadIns).
     /// A pause or an outage lasts for up to `longest` microseconds.
-    pub(super) fn new(
-        kind: FaultKind,
-        places: &[Place],
-        lead_ins: &BTreeSet<Place>,
-        longest: i64,
-        has_producer: bool,
-    ) -> Sweep {
+    pub(super) fn new(kind: FaultKind, seen: &Places, longest: i64, has_producer: bool) -> Sweep {
         // Each way to inject the fault, and whether it follows the step at its place.
         let ways: &[(Injection, bool)] = match kind {
             FaultKind::Delay if longest == 0 => &[],
@@ -122,6 +117,7 @@ impl Sweep {
             ],
         };
         let mut sweep = Sweep::default();
+        let places = seen.all();
         let handler = places
             .iter()
             .position(|place| place.kind == PlaceKind::Event);
@@ -163,7 +159,7 @@ impl Sweep {
             places.rotate_left(claim.unwrap_or(0));
         }
         for (at, place) in places {
-            let is_lead_in = Some(at) == claim || lead_ins.contains(&place);
+            let is_lead_in = Some(at) == claim || seen.is_lead_in(place);
             for &(mut injection, is_after) in ways {
                 let is_point = match place.kind {
                     _ if injection.moment() == Some(Moment::NextWait) => is_lead_in,
@@ -317,23 +313,21 @@ mod tests {
         lead_ins: &[u64],
         has_producer: bool,
     ) -> Sweep {
-        let places = (1..).zip(places.iter().copied());
-        let places = places.map(|(site, kind)| Place {
-            program: 0,
-            site,
-            previous: None,
-            kind,
-        });
-        let lead_ins = places
-            .clone()
-            .filter(|place| lead_ins.contains(&place.site));
-        Sweep::new(
-            kind,
-            &Vec::from_iter(places),
-            &lead_ins.collect(),
-            2 * BRIEF_OUTAGE,
-            has_producer,
-        )
+        let mut seen = Places::default();
+        for (site, &kind) in (1..).zip(places) {
+            let place = Place {
+                program: 0,
+                site,
+                previous: None,
+                kind,
+            };
+            if lead_ins.contains(&site) {
+                seen.add_lead_in(place);
+            } else {
+                seen.add(place);
+            }
+        }
+        Sweep::new(kind, &seen, 2 * BRIEF_OUTAGE, has_producer)
     }
 
     /// Runs a sweep to its end, and returns the sites at which it has aimed its faults.
