@@ -620,8 +620,7 @@ impl<'a> SeriesRun<'a> {
             if has_late_start && self.deployment.first_repetition.is_some() {
                 sweep.finish();
             }
-            // A later fault could make a stalled worker exit, and so hide it.
-            if fault.injection.is_idle_outage() {
+            if sweep.needs_solos_after(fault) {
                 result = result.and_then(|()| self.test_workers_alone());
             }
             sweep.record_cost(work::spent() - start);

@@ -131,8 +131,8 @@ impl Sweep {
             }
             None => places.iter().position(is_write),
         };
-        let restart = |moment, length| {
-            let place = places[claim.or(handler)?];
+        let first = claim.or(handler).map(|at| places[at]);
+        let restart = |place, moment, length| {
             let fault = Fault::at(
                 place,
                 Injection::Outage(moment, OutageForm::RESTART),
@@ -148,7 +148,7 @@ impl Sweep {
             .chain((brief < longest).then_some(brief));
         sweep
             .remaining
-            .extend(lengths.filter_map(|length| restart(Moment::Idle, length)));
+            .extend(lengths.filter_map(|length| restart(first?, Moment::Idle, length)));
         // The idle outages use `OutageForm::nth(0)`.
         let mut outages = usize::from(has_producer);
         let mut places = Vec::from_iter(places.iter().copied().enumerate());
@@ -194,8 +194,15 @@ impl Sweep {
                 });
             }
         }
-        // This outage comes last, since a long one could restart a worker that it has stalled.
-        sweep.remaining.extend(restart(Moment::NextWait, brief));
+        // A brief outage strikes in each wait of the handler. The brief outages come last, since a long
+        // one could restart a worker that they have stalled.
+        let is_other_lead_in = |place: &Place| seen.is_lead_in(*place) && Some(*place) != first;
+        let lead_ins = seen.all().iter().copied().filter(is_other_lead_in);
+        for place in first.into_iter().chain(lead_ins) {
+            sweep
+                .remaining
+                .extend(restart(place, Moment::NextWait, brief));
+        }
         sweep
     }
 
@@ -238,6 +245,15 @@ impl Sweep {
     /// Returns the fault for the next episode, or `None` if the sweep is finished.
     pub(super) fn upcoming(&self) -> Option<Fault> {
         self.remaining.front().copied()
+    }
+
+    /// Returns whether the workers must be tested alone between `fault` and the [upcoming](Self::upcoming)
+    /// fault. An outage that is brief or finds the workers idle may stall one of them, and a later fault
+    /// could make that worker exit, and so hide the stall.
+    pub(super) fn needs_solos_after(&self, fault: Fault) -> bool {
+        let is_brief_outage =
+            fault.injection.kind() == FaultKind::Outage && fault.length <= BRIEF_OUTAGE;
+        (is_brief_outage || fault.injection.is_idle_outage()) && self.upcoming().is_some()
     }
 
     /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
@@ -430,6 +446,32 @@ mod tests {
         assert_eq!(aims(&writes_after_waiting, &[1], NextWait), [2, 1]);
         let reports_nothing = [Write, Read, Write];
         assert_eq!(aims(&reports_nothing, &[2], NextWait), [1, 2]);
+    }
+
+    #[test]
+    fn a_brief_outage_strikes_in_each_wait_before_the_handler_ends() {
+        use PlaceKind::{Event, Read, Write};
+        // The handler waits after a query, and writes its result just before it ends.
+        let places = [Read, Read, Write, Event];
+        let mut sweep = sweep_with_lead_ins(FaultKind::Outage, &places, &[2], true);
+        sweep
+            .remaining
+            .retain(|fault| fault.injection.is_at_place() && fault.length == BRIEF_OUTAGE);
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 2]);
+    }
+
+    #[test]
+    fn solos_follow_an_idle_or_brief_outage_unless_it_is_the_last() {
+        use PlaceKind::{Event, Read, Write};
+        let mut sweep = sweep_with_lead_ins(FaultKind::Outage, &[Read, Write, Event], &[1], true);
+        let mut followed = Vec::new();
+        while let Some(fault) = sweep.upcoming() {
+            sweep.record(Strike::Hit);
+            if sweep.needs_solos_after(fault) {
+                followed.extend(fault.injection.moment());
+            }
+        }
+        assert_eq!(followed, [Moment::Idle, Moment::Idle, Moment::NextWait]);
     }
 
     #[test]
