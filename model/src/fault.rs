@@ -239,7 +239,7 @@ pub struct FaultRow {
     /// The number of *points* at which episodes can inject the fault. A point is a distinct write or
     /// event of a worker, or for some faults a query before its handler.
     pub points: u64,
-    /// The number of those points at which the fault has struck.
+    /// The number of those points at which the fault has struck in every way that was planned and possible there.
     pub points_hit: u64,
     /// The repetition of a job, if one was seen and tolerated.
     pub repetition: Option<Repetition>,

@@ -38,6 +38,8 @@ pub(super) struct Sweep {
     remaining: VecDeque<Fault>,
     /// The places that an episode has failed to reach. Each gets one more episode.
     unreached: BTreeSet<Place>,
+    /// The places at which a fault was given up, because even a batch of jobs has not reached them.
+    missed: BTreeSet<Place>,
     hit: BTreeSet<Place>,
     /// The places at which an episode was discarded. Each gets one more episode, but never counts as
     /// covered, since the discarded one may have shown a bug.
@@ -282,7 +284,8 @@ impl Sweep {
             Strike::Discarded if self.discarded.insert(fault.place) => {
                 self.remaining.push_back(fault);
             }
-            Strike::Unreached | Strike::Discarded | Strike::Impossible => {}
+            Strike::Unreached => drop(self.missed.insert(fault.place)),
+            Strike::Discarded | Strike::Impossible => {}
         }
     }
 
@@ -297,10 +300,10 @@ impl Sweep {
         self.remaining.len() as u64 * average.max(1)
     }
 
-    /// Returns the number of points at which all planned faults were tried and one has struck, and
-    /// the number of all points. A place at which the fault is impossible is no point.
+    /// Returns the number of points at which every planned fault has struck if it was possible there, and
+    /// the number of all points. A place at which no fault is possible is no point.
     pub(super) fn coverage(&self) -> (u64, u64) {
-        let mut open = self.discarded.clone();
+        let mut open = &self.discarded | &self.missed;
         open.extend(self.remaining.iter().map(|fault| fault.place));
         let all = &(&self.hit | &self.unreached) | &open;
         ((&self.hit - &open).len() as u64, all.len() as u64)
@@ -413,6 +416,18 @@ mod tests {
             2 => Strike::Unreached,
             _ => Strike::Hit,
         });
+        assert_eq!(sweep.coverage(), (1, 2));
+    }
+
+    #[test]
+    fn a_point_is_not_covered_if_only_one_of_its_faults_has_struck() {
+        let mut sweep = sweep(FaultKind::Drop);
+        while let Some(fault) = sweep.upcoming() {
+            sweep.record(match (fault.place.site, fault.injection) {
+                (4, Injection::Drop(Loss::NotArrived)) => Strike::Unreached,
+                _ => Strike::Hit,
+            });
+        }
         assert_eq!(sweep.coverage(), (1, 2));
     }
 
