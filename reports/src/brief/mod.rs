@@ -823,12 +823,7 @@ mod tests {
 
     #[test]
     fn an_empty_argument_is_visible() {
-        let statement = Statement {
-            kind: StatementKind::Sql,
-            sql: "SELECT $1, $2".into(),
-            args: vec!["".into(), "mail".into()],
-            batch: false,
-        };
+        let statement = Statement::new("SELECT $1, $2", vec!["".into(), "mail".into()]);
         assert_eq!(arguments(&statement, 80), " ['', mail]");
     }
 
