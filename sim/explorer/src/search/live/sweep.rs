@@ -4,7 +4,7 @@
 //! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
 //! between the claim and the handler. Random faults can miss that point for dozens of episodes.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
@@ -36,9 +36,10 @@ pub(super) enum Strike {
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     remaining: VecDeque<Fault>,
-    /// The places that an episode has failed to reach. Each gets one more episode.
-    unreached: BTreeSet<Place>,
-    /// The places at which a fault was given up, because even a batch of jobs has not reached them.
+    /// The places that an episode has failed to reach, each with the number of jobs for its later
+    /// episodes. That is a batch if the failed episode had one job, and one job if it had a batch.
+    unreached: BTreeMap<Place, usize>,
+    /// The places that episodes have failed to reach both with one job and with a batch.
     missed: BTreeSet<Place>,
     hit: BTreeSet<Place>,
     /// The places at which an episode was discarded. Each gets one more episode, but never counts as
@@ -260,14 +261,12 @@ impl Sweep {
 
     /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
     /// a worker sends some statements only for a batch, such as `DELETE ... WHERE id IN ($1, $2)`.
-    /// A worker that stops during its handler must also take care of the rest of its batch.
+    /// A worker that stops during its handler must also take care of the rest of its batch. If an
+    /// episode has not reached the place of `fault`, later ones have a batch instead of one job, or the reverse.
     pub(super) fn jobs_for(&self, fault: Fault) -> usize {
         let stops_in_handler = fault.injection == Injection::Shutdown(Moment::NextWait);
-        if stops_in_handler || self.unreached.contains(&fault.place) {
-            BATCH_JOBS
-        } else {
-            1
-        }
+        let preferred = if stops_in_handler { BATCH_JOBS } else { 1 };
+        *self.unreached.get(&fault.place).unwrap_or(&preferred)
     }
 
     /// Records what became of the [upcoming](Self::upcoming) fault, and moves on to the next.
@@ -278,7 +277,10 @@ impl Sweep {
         match strike {
             _ if !fault.injection.is_at_place() => {}
             Strike::Hit => drop(self.hit.insert(fault.place)),
-            Strike::Unreached if self.unreached.insert(fault.place) => {
+            Strike::Unreached if !self.unreached.contains_key(&fault.place) => {
+                let had_batch = self.jobs_for(fault) == BATCH_JOBS;
+                self.unreached
+                    .insert(fault.place, if had_batch { 1 } else { BATCH_JOBS });
                 self.remaining.push_back(fault);
             }
             Strike::Discarded if self.discarded.insert(fault.place) => {
@@ -300,12 +302,12 @@ impl Sweep {
         self.remaining.len() as u64 * average.max(1)
     }
 
-    /// Returns the number of points at which every planned fault has struck if it was possible there, and
-    /// the number of all points. A place at which no fault is possible is no point.
+    /// Returns the number of covered points, and the number of all points. A point is covered once each
+    /// planned fault that is possible there has struck. A place at which no fault is possible is no point.
     pub(super) fn coverage(&self) -> (u64, u64) {
         let mut open = &self.discarded | &self.missed;
         open.extend(self.remaining.iter().map(|fault| fault.place));
-        let all = &(&self.hit | &self.unreached) | &open;
+        let all = &self.hit | &open;
         ((&self.hit - &open).len() as u64, all.len() as u64)
     }
 }
@@ -441,6 +443,18 @@ mod tests {
             });
         }
         assert_eq!(sweep.coverage(), (2, 2));
+    }
+
+    #[test]
+    fn a_claim_that_a_batch_has_not_reached_gets_one_job() {
+        let mut sweep = sweep(FaultKind::Shutdown);
+        while let Some(fault) = sweep.upcoming() {
+            sweep.record(match (fault.place.site, sweep.jobs_for(fault)) {
+                (2, BATCH_JOBS) => Strike::Unreached,
+                _ => Strike::Hit,
+            });
+        }
+        assert_eq!(sweep.coverage(), (3, 3));
     }
 
     #[test]
