@@ -33,6 +33,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
         on_postgres("imports_roles", imports_roles),
+        on_postgres("says_how_to_run_psql", says_how_to_run_psql),
         long(on_postgres("keeps_what_matters", keeps_what_matters)),
         long(on_postgres("keeps_stale_rows", keeps_stale_rows)),
         on_postgres("rejects_a_wrong_path", rejects_a_wrong_path),
@@ -442,6 +443,14 @@ fn keeps_stale_rows() -> TestResult {
         assert_case(case, "violated", "notes", "changes the rows of old");
     }
     assert_case(&cases[2], "violated", "notes", "the setup ran on");
+    Ok(())
+}
+
+fn says_how_to_run_psql() -> TestResult {
+    let setup = format!("{TABLE};\n\\i rows.sql\n");
+    let text = scenario("postgres", &setup, READ, INSERT);
+    let (_, errors) = check(&[text], &[], 3)?;
+    assert!(errors.contains("needs psql"), "{errors}");
     Ok(())
 }
 

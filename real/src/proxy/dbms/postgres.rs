@@ -373,14 +373,17 @@ impl Dbms for Postgres {
         let session = DbSession::connect(target, "setup");
         let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
         let script = psql_script::translate(text, &[text.to_owned()]);
-        let result = match script.problems.first() {
-            Some(problem) => Err(problem.clone()),
-            None => script
-                .messages()
-                .into_iter()
-                .map(|message| target.adapt(&script.sql[message]))
-                .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
-        };
+        if let Some(problem) = script.problems.first() {
+            return Err(Halt::invalid(format!(
+                "{} needs psql, so pass the script to psql in a setup command",
+                problem.feature()
+            )));
+        }
+        let result = script
+            .messages()
+            .into_iter()
+            .map(|message| target.adapt(&script.sql[message]))
+            .try_for_each(|sql| session.query(&sql, &[]).map(drop));
         result.map_err(|error| match error.class {
             ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
             _ => Halt::invalid(format!("the setup failed: {error}")),
