@@ -1,4 +1,4 @@
-//! Results as JSON lines, one object per line. Every object has `"schema": 1` and a `"type"`.
+//! Results as JSON lines, one object per line. Every object has a `"type"`, and [`SCHEMA`] in `"schema"`.
 //! Within a schema version, keys are only ever added. The output contains no timings, so equal
 //! results produce identical bytes.
 
@@ -24,8 +24,8 @@ use crate::plans::{CoverageKeys, PlanObject};
 use crate::policy::Entry;
 use crate::terminal::{Case, CaseResult, Tally};
 
-/// The schema version written in every object.
-pub const SCHEMA: u32 = 1;
+/// The schema version written in every object. A release that removes or renames a key must raise it.
+pub const SCHEMA: u32 = 2;
 
 /// Serializes an object as one line, without a trailing newline.
 pub(crate) fn line(object: &impl Serialize) -> String {
@@ -850,8 +850,8 @@ mod tests {
         ]
         .join("\n");
         expect![[r#"
-            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
-            {"schema":1,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
+            {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
+            {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
     }
 
     #[test]
@@ -863,10 +863,10 @@ mod tests {
             summary(&Tally::default(), 0)
         );
         expect![[r#"
-            {"schema":1,"type":"start","rowlock":"0.1.0","seed":7}
-            {"schema":1,"type":"step","schedule":"violation","index":0,"event":"lose","session":"w","step":"take","sql":"SELECT $1","args":[1,null,"1970-01-01 00:00:00"],"loss":"reply-lost","outcome":"waits","waits_for":["v"],"matters":true}
-            {"schema":1,"type":"step","schedule":"violation","index":1,"event":"advance","session":"","micros":5,"outcome":null,"matters":false}
-            {"schema":1,"type":"summary","cases":0,"met":0,"holds":0,"violated":0,"review":0,"accepted":0,"open":0,"pinned":0,"pinned_same":0,"exit_code":0}
+            {"schema":2,"type":"start","rowlock":"0.1.0","seed":7}
+            {"schema":2,"type":"step","schedule":"violation","index":0,"event":"lose","session":"w","step":"take","sql":"SELECT $1","args":[1,null,"1970-01-01 00:00:00"],"loss":"reply-lost","outcome":"waits","waits_for":["v"],"matters":true}
+            {"schema":2,"type":"step","schedule":"violation","index":1,"event":"advance","session":"","micros":5,"outcome":null,"matters":false}
+            {"schema":2,"type":"summary","cases":0,"met":0,"holds":0,"violated":0,"review":0,"accepted":0,"open":0,"pinned":0,"pinned_same":0,"exit_code":0}
         "#]].assert_eq(&text);
     }
 }

@@ -553,17 +553,17 @@ mod tests {
         expect![[r#"
             PASS   a.toml  postgres/read committed  as reported: confirmed
                    PostgreSQL 15.18, 2 steps
-            {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"confirmed","steps":2}
+            {"schema":2,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"confirmed","steps":2}
             FAIL   a.toml  postgres/read committed  as reported: refuted
                    PostgreSQL 15.18, 2 steps
-            {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"refuted","steps":2,"expected":"1 row (2)","got":"1 row (1)"}
+            {"schema":2,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"refuted","steps":2,"expected":"1 row (2)","got":"1 row (1)"}
             FAIL   a.toml  postgres/read committed  as reported: differs at step 2
                    PostgreSQL 15.18, 2 steps
-            {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"differs","steps":2,"diverged_at":1,"expected":"waits (b)","got":"1 affected"}
+            {"schema":2,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"differs","steps":2,"diverged_at":1,"expected":"waits (b)","got":"1 affected"}
             INCONCLUSIVE  a.toml  postgres/read committed
                    as reported: other branch at step 2
                    PostgreSQL 15.18, 2 steps
-            {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"other branch","steps":2,"diverged_at":1,"expected":"1 affected","got":"waits"}
+            {"schema":2,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"other branch","steps":2,"diverged_at":1,"expected":"1 affected","got":"waits"}
                   a
                1  take: UPDATE job SET state = 'done' → 1 affected
                2  take: UPDATE job SET state = 'done' → 1 affected

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use rowlock_pipeline::Dialect;
+use rowlock_pipeline::report::json::SCHEMA;
 use rowlock_pipeline::run::Failure;
 use rowlock_throughput::{
     BenchDatabase, BuiltIn, Chart, Estimate, Latency, Load, Overhead, Run, strategies,
@@ -264,7 +265,7 @@ fn json(result: &BenchResult, server: &BenchDatabase, commit_time: Duration, run
     let load = result.load;
     let of_bare = result.overhead(|run| run.of_bare);
     let line = serde_json::json!({
-        "schema": 1,
+        "schema": SCHEMA,
         "type": "bench",
         "server": server.version(),
         "commit_us": commit_time.as_micros(),
