@@ -184,7 +184,8 @@ impl Explorer {
         }
     }
 
-    /// Adds a setup script. It runs before any process, as one multi-statement query.
+    /// Adds a setup script. It runs before any process, as one multi-statement query. The argument is
+    /// always SQL, and never a path. The crate `rowlock-embedded` has `setup_file` for files.
     #[must_use]
     pub fn setup(mut self, sql: impl Into<String>) -> Explorer {
         self.setup.push(sql.into());
