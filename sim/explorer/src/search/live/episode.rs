@@ -187,6 +187,9 @@ pub(super) struct Tally {
     /// A property whose violation was not reported, because timers had fired later than the maximum
     /// delay allows, which may have caused it.
     pub(super) discarded: Option<Property>,
+    /// A kind of fault after which a [solo](super::solo) has lost its job, although its worker was not
+    /// stalled. The worker may have discarded the job, or the job may have needed one of the other workers.
+    pub(super) suspected_fault: Option<FaultKind>,
     /// Why the episode with a [backlog](super::backlog) could not be judged.
     pub(super) backlog_gap: Option<Note>,
     /// Whether a job was repeated after late timers, and not when they fired on time.

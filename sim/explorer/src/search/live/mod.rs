@@ -385,6 +385,9 @@ impl<'a> SeriesRun<'a> {
             None | Some(Halt::Discarded(_) | Halt::JobInDoubt | Halt::OutOfBudget) => {
                 match invalid_sql {
                     Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
+                    None if let Some(kind) = tally.suspected_fault => {
+                        Verdict::stopped(solo::suspicion(kind))
+                    }
                     None if tally.discarded.is_some() && 2 * punctual_episodes < self.begun => {
                         Verdict::stopped(
                             "most random runs (episodes) were not counted, because Rowlock had delayed \

@@ -6,7 +6,8 @@
 //! although the worker takes it after a restart, and also in the same run without the faults.
 //!
 //! The user may have allowed neither pauses nor crashes. A solo therefore reports no other violation,
-//! and comes only after the last ordinary episode of a run.
+//! and ends its run: the next ordinary episode starts from the setup. If the job of a solo is lost only in
+//! the run with the faults, and a restart does not rescue it, the check is inconclusive.
 
 use rowlock_model::fault::{FaultKind, RowNote};
 use rowlock_model::schedule::{Choice, ProcessId};
@@ -177,6 +178,9 @@ impl SeriesRun<'_> {
             let reason = match result {
                 Ok(()) => continue,
                 Err(Halt::Failed(failure)) if failure.stall().is_none() => {
+                    if failure.needs_fault {
+                        self.tally.suspected_fault = kind;
+                    }
                     format!(
                         "`{}` fails when it runs alone, possibly for another reason",
                         failure.property
@@ -210,10 +214,11 @@ impl SeriesRun<'_> {
     }
 
     /// Runs the last of `plans`, which is a solo. The others are the episodes of the current run. A
-    /// failure has a [stall](Failure::stall) only if all of them pass without their faults.
+    /// failure has a [stall](Failure::stall) only if all of them pass without their faults. If they do,
+    /// a lost job [needs the fault](Failure::needs_fault), whether or not the worker is stalled.
     pub(super) fn run_solo(&mut self, plans: &[Plan]) -> Result<(), Halt> {
         let mut failure = match self.episode(&plans[plans.len() - 1]) {
-            Err(Halt::Failed(failure)) if failure.stall().is_some() => failure,
+            Err(Halt::Failed(failure)) if failure.wait_micros.is_some() => failure,
             result => return result,
         };
         let mut faultless = plans.to_vec();
@@ -222,8 +227,8 @@ impl SeriesRun<'_> {
         }
         match self.rerun(&faultless) {
             Err(Halt::OutOfBudget) => {
-                let reason = "the budget has run out before it was known why a worker takes no \
-                              job; raise the budget to find out";
+                let reason = "the budget has run out before it was known why a worker does not \
+                              finish a job alone; raise the budget to find out";
                 return Err(Halt::stopped(reason.to_owned()));
             }
             result => result?,
@@ -272,6 +277,17 @@ impl SeriesRun<'_> {
         }
         found
     }
+}
+
+/// Returns why a check is inconclusive if it has a [suspected fault](super::episode::Tally::suspected_fault)
+/// of this kind.
+pub(super) fn suspicion(kind: FaultKind) -> String {
+    format!(
+        "a job was lost when one worker ran alone after {}, but not without that fault; check that a \
+         worker and its handler recover, for example by opening each broken connection again, or \
+         remove `{kind}` from the faults if a job needs several workers",
+        kind.with_article()
+    )
 }
 
 fn solo_plan(worker: usize, patience: i64) -> Plan {
