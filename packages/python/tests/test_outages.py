@@ -75,6 +75,13 @@ def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_othe
     assert "was running when another worker shut down" in report
 
 
+@pytest.mark.parametrize("fault", ["kill", long("drop")])
+def test_a_handler_that_keeps_a_broken_connection_does_not_pass(tmp_path, fault):
+    status, report = sweep(tmp_path, fault, "", worker=WORKER.with_name("reading_worker.py"))
+    assert status == 3, report
+    assert "a job was lost when one worker ran alone" in report
+
+
 @pytest.mark.parametrize(
     ("trait", "expected"), [("sleeps", "drop NEVER"), long("busy", "a job may be stuck")]
 )

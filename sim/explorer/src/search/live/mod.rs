@@ -286,7 +286,6 @@ impl<'a> SeriesRun<'a> {
         series: Series,
         play: &mut Play<'_>,
     ) -> Result<(Exploration, KeySteps, Option<SavedEpisodes>), ExploreError> {
-        self.run.global.config.recording = true;
         if series.fault == Some(FaultKind::Shutdown) {
             // The written rows show which jobs a worker leaves claimed.
             self.run.global.config.trace_level = TraceLevel::Rows;
@@ -448,7 +447,7 @@ impl<'a> SeriesRun<'a> {
     /// finish.
     ///
     /// One episode lets the workers run for more than a simulated day. If a process adds the jobs, it
-    /// follows all faults except those with a late start, and reveals their late effects. Otherwise it
+    /// follows all faults except [those that end a run](Self::sweep_new_runs), and reveals their late effects. Otherwise it
     /// is the first, which finds all the statements and events at which later faults can be injected.
     fn run_episodes(&mut self, series: Series, progress: &mut OnProgress<'_>) -> Result<(), Halt> {
         let end = work::spent().saturating_add(series.steps);
@@ -520,14 +519,12 @@ impl<'a> SeriesRun<'a> {
             let result = self.play(last, progress);
             if let Some((mut sweep, kind, steps)) = swept
                 && matches!(result, Ok(()) | Err(Halt::OutOfBudget))
-                && let Some(place) = self.place_for_late_start(kind)
             {
-                sweep.add_late_starts(kind, place, &self.run.bounds);
-                // If no steps are left, this only records that the point is not covered.
+                // If no steps are left, this only records that the points are not covered.
                 let end = result
                     .as_ref()
                     .map_or(0, |()| work::spent().saturating_add(steps));
-                self.sweep(&mut sweep, kind, end, sampler, progress)?;
+                self.sweep_new_runs(&mut sweep, kind, end, sampler, progress)?;
             }
             result?;
         }
@@ -567,6 +564,30 @@ impl<'a> SeriesRun<'a> {
             self.play(plan, progress)?;
         }
         Ok(())
+    }
+
+    /// Continues a [sweep](Self::sweep) with the faults that end the current run, and that must therefore
+    /// follow its longest episode. They are the late starts and the failing queries.
+    fn sweep_new_runs(
+        &mut self,
+        sweep: &mut Sweep,
+        kind: FaultKind,
+        end: u64,
+        sampler: &mut Sampler,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(), Halt> {
+        if let Some(place) = self.place_for_late_start(kind) {
+            sweep.add_late_starts(kind, place, &self.run.bounds);
+            self.sweep(sweep, kind, end, sampler, progress)?;
+        }
+        sweep.add_failing_queries(kind, &self.tally.places);
+        if sweep.upcoming().is_some() && work::spent() < end {
+            self.test_workers_alone()?;
+            self.keep_repetition(Some(kind))
+                .map_err(|error| Halt::Error(Box::new(error)))?;
+            self.plans.clear();
+        }
+        self.sweep(sweep, kind, end, sampler, progress)
     }
 
     /// Returns the acknowledgment of a job, if the row of `kind` would so far say that a job is handled
@@ -728,9 +749,9 @@ impl<'a> SeriesRun<'a> {
     }
 
     /// Keeps the current run up to its first tolerated repetition, if it has one, as the example for
-    /// the row of `fault`.
+    /// the row of `fault`. The run cannot be continued afterward.
     fn keep_repetition(&mut self, fault: Option<FaultKind>) -> Result<(), ExploreError> {
-        let Some(steps) = self.deployment.first_repetition else {
+        let Some(steps) = self.deployment.first_repetition.take() else {
             return Ok(());
         };
         let path = self.run.global.state.path[..steps].to_vec();
@@ -765,6 +786,8 @@ impl<'a> SeriesRun<'a> {
     fn deploy(&mut self) -> Result<(), Halt> {
         let global = &mut self.run.global;
         global.undo_to(self.initial.0);
+        // The replay of an example switches this off.
+        global.config.recording = true;
         self.deployment = Deployment::new(global);
         self.deployment.number = self.deployments;
         self.tally.statements.retain_open(|_| false);

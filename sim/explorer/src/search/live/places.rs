@@ -80,6 +80,13 @@ impl Places {
         &self.all
     }
 
+    /// Returns the position of the first event among [all](Self::all) places. A handler ends with that event.
+    pub(super) fn first_event(&self) -> Option<usize> {
+        self.all
+            .iter()
+            .position(|place| place.kind == PlaceKind::Event)
+    }
+
     pub(super) fn is_lead_in(&self, place: Place) -> bool {
         self.lead_ins.contains(&place)
     }

@@ -1,5 +1,5 @@
 //! The *sweep*, which injects one kind of fault at each write and each event of the workers. Some faults
-//! also strike at the queries before a handler, such as a claim with `SELECT ... FOR UPDATE`.
+//! also strike at the queries before the end of a handler, such as a claim with `SELECT ... FOR UPDATE`.
 //!
 //! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
 //! between the claim and the handler. Random faults can miss that point for dozens of episodes.
@@ -121,9 +121,7 @@ impl Sweep {
         };
         let mut sweep = Sweep::default();
         let places = seen.all();
-        let handler = places
-            .iter()
-            .position(|place| place.kind == PlaceKind::Event);
+        let handler = seen.first_event();
         let is_write = |place: &Place| place.kind == PlaceKind::Write;
         // The handler follows this statement.
         let claim = match handler {
@@ -240,6 +238,25 @@ impl Sweep {
             }));
     }
 
+    /// Plans a fault of `kind` at each query that precedes the end of the handler, if that kind breaks a
+    /// single connection. The last query comes first.
+    ///
+    /// A handler may read on a connection of its own, which no fault at a write breaks.
+    pub(super) fn add_failing_queries(&mut self, kind: FaultKind, seen: &Places) {
+        let injection = match kind {
+            FaultKind::Drop => Injection::Drop(Loss::NotArrived),
+            FaultKind::Kill => Injection::Kill,
+            FaultKind::Delay | FaultKind::Crash | FaultKind::Outage | FaultKind::Shutdown => return,
+        };
+        let earlier = &seen.all()[..seen.first_event().unwrap_or(0)];
+        let queries = earlier
+            .iter()
+            .rev()
+            .filter(|place| place.kind == PlaceKind::Read);
+        self.remaining
+            .extend(queries.map(|place| Fault::at(*place, injection, 0)));
+    }
+
     /// Removes the faults that remain.
     pub(super) fn finish(&mut self) {
         self.remaining.clear();
@@ -251,12 +268,15 @@ impl Sweep {
     }
 
     /// Returns whether the workers must be tested alone between `fault` and the [upcoming](Self::upcoming)
-    /// fault. An outage that is brief or finds the workers idle may stall one of them, and a later fault
-    /// could make that worker exit, and so hide the stall.
+    /// fault. A [failing query](Self::add_failing_queries) may stall a worker, and so may an outage that is
+    /// brief or finds the workers idle. A later fault could make that worker exit, and so hide the stall.
     pub(super) fn needs_solos_after(&self, fault: Fault) -> bool {
-        let is_brief_outage =
-            fault.injection.kind() == FaultKind::Outage && fault.length <= BRIEF_OUTAGE;
-        (is_brief_outage || fault.injection.is_idle_outage()) && self.upcoming().is_some()
+        let may_stall = match fault.injection {
+            Injection::Outage(moment, _) => moment == Moment::Idle || fault.length <= BRIEF_OUTAGE,
+            Injection::Drop(_) | Injection::Kill => fault.place.kind == PlaceKind::Read,
+            _ => false,
+        };
+        may_stall && self.upcoming().is_some()
     }
 
     /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
@@ -334,6 +354,15 @@ mod tests {
         lead_ins: &[u64],
         has_producer: bool,
     ) -> Sweep {
+        Sweep::new(
+            kind,
+            &seen(places, lead_ins),
+            2 * BRIEF_OUTAGE,
+            has_producer,
+        )
+    }
+
+    fn seen(places: &[PlaceKind], lead_ins: &[u64]) -> Places {
         let mut seen = Places::default();
         for (site, &kind) in (1..).zip(places) {
             let place = Place {
@@ -348,7 +377,7 @@ mod tests {
                 seen.add(place);
             }
         }
-        Sweep::new(kind, &seen, 2 * BRIEF_OUTAGE, has_producer)
+        seen
     }
 
     /// Runs a sweep to its end, and returns the sites at which it has aimed its faults.
@@ -371,6 +400,27 @@ mod tests {
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
         );
+    }
+
+    #[test]
+    fn each_query_before_the_end_of_the_handler_loses_its_connection() {
+        use PlaceKind::{Event, Other, Read, Write};
+        let seen = seen(&[Read, Write, Other, Read, Event, Read], &[]);
+        for (kind, expected) in [
+            (FaultKind::Drop, &[4, 1][..]),
+            (FaultKind::Kill, &[4, 1][..]),
+            (FaultKind::Crash, &[][..]),
+        ] {
+            let mut sweep = Sweep::default();
+            sweep.add_failing_queries(kind, &seen);
+            assert!(
+                sweep
+                    .remaining
+                    .iter()
+                    .all(|fault| sweep.needs_solos_after(*fault))
+            );
+            assert_eq!(sites(&mut sweep, |_| Strike::Hit), expected);
+        }
     }
 
     #[test]
