@@ -232,10 +232,13 @@ fn omits_the_default_advance() -> TestResult {
 fn judges_as_the_simulator() -> TestResult {
     let search = TEXT_SEARCH;
     let miss = "UPDATE doc SET body = 'dog'";
-    let idle = scenario("postgres", TABLE, search, READ);
+    // The usual query reads `doc`, which would make a check vacuous unless its sessions write that table.
+    let without_rule = |setup: &str, write: &str| {
+        scenario("postgres", setup, search, write).replace("count(*) FROM doc", "count(*)")
+    };
+    let idle = without_rule(TABLE, READ);
     let race = |setup: &str, write: &str| {
-        let text = scenario("postgres", setup, search, write).replace("> 1", "> 9");
-        format!("guarantees = [\"no race\"]\n{text}")
+        format!("guarantees = [\"no race\"]\n{}", without_rule(setup, write))
     };
     let mut scenarios = vec![
         idle.clone(),
