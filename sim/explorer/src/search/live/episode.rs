@@ -230,7 +230,7 @@ pub(super) struct Episode<'a> {
     pub(super) postponed: Option<(Fault, usize, Option<usize>)>,
     pub(super) solo_stage: Option<SoloStage>,
     pub(super) claims: Claims,
-    lead_ins: LeadIns,
+    pub(super) lead_ins: LeadIns,
     /// Whether a worker has satisfied the end conditions since [`check_end`](Self::check_end) last ran.
     pub(super) has_finished_jobs: bool,
     /// The fault that is planned for this episode, or `None` once it has been injected.
@@ -811,7 +811,7 @@ impl<'a> Episode<'a> {
         }
         // In a batch, the wait between two jobs would look like a part of the second handler.
         if self.plan.fault.is_none() && self.plan.arrivals.len() <= 1 {
-            self.lead_ins.record(process, self.now(), place);
+            self.lead_ins.record(process, place);
         }
         let fault = self.fault.filter(|fault| fault.place == place)?;
         // This becomes `Hit` once the fault has been injected.
@@ -1124,7 +1124,7 @@ impl<'a> Episode<'a> {
             result => result.map(|_| true)?,
         };
         if self.has_finished_jobs {
-            for place in self.lead_ins.before(process, self.now()) {
+            for place in self.lead_ins.of(process) {
                 self.tally.places.add_lead_in(place);
             }
             self.tally

@@ -99,22 +99,30 @@ impl Places {
 /// job with `SELECT ... FOR UPDATE`, wait for a mail server, and write only after that.
 #[derive(Debug, Default)]
 pub(super) struct LeadIns {
-    /// The key has the index of a worker, and a time at which it was active, in microseconds.
-    by_activity: BTreeMap<(usize, i64), Place>,
+    /// For each worker, the statement that becomes a lead-in if the workers wait now.
+    candidates: BTreeMap<usize, Place>,
+    /// The lead-ins in the order of their waits, each with the index of its worker.
+    found: Vec<(usize, Place)>,
 }
 
 impl LeadIns {
-    /// Records that a worker has reached `place` at the time `now`.
-    pub(super) fn record(&mut self, worker: usize, now: i64, place: Place) {
+    /// Records that a worker has reached `place`.
+    pub(super) fn record(&mut self, worker: usize, place: Place) {
         if matches!(place.kind, PlaceKind::Write | PlaceKind::Read) {
-            self.by_activity.insert((worker, now), place);
+            self.candidates.insert(worker, place);
         }
     }
 
-    /// Iterates over the lead-ins of the waits that a worker has begun before the time `now`.
-    pub(super) fn before(&self, worker: usize, now: i64) -> impl Iterator<Item = Place> {
-        let earlier = (worker, i64::MIN)..(worker, now);
-        self.by_activity.range(earlier).map(|(_, place)| *place)
+    /// Records that time passes because the workers wait. The clock alone does not show this, since it
+    /// also advances whenever a program or the server reads it.
+    pub(super) fn note_wait(&mut self) {
+        self.found.extend(std::mem::take(&mut self.candidates));
+    }
+
+    /// Iterates over the lead-ins of a worker's waits so far.
+    pub(super) fn of(&self, worker: usize) -> impl Iterator<Item = Place> {
+        let own = self.found.iter().filter(move |(owner, _)| *owner == worker);
+        own.map(|(_, place)| *place)
     }
 }
 
@@ -178,27 +186,27 @@ mod tests {
     #[test]
     fn a_lead_in_is_the_last_statement_with_rows_before_a_wait() {
         use PlaceKind::{Other, Read, Write};
-        let steps = [
-            (0, 0, Read),
-            (0, 0, Read),
-            (0, 0, Other),
-            (1, 0, Write),
-            (0, 5, Write),
-            (0, 5, Read),
-            (0, 7, Other),
-            (0, 9, Write),
+        let between_waits: [&[(usize, PlaceKind)]; 4] = [
+            &[(0, Read), (0, Read), (0, Other), (1, Write)],
+            &[(0, Write), (0, Read)],
+            &[(0, Other)],
+            &[(0, Write)],
         ];
         let mut lead_ins = LeadIns::default();
-        for (site, (worker, now, kind)) in (1..).zip(steps) {
-            let place = Place {
-                program: 0,
-                site,
-                previous: None,
-                kind,
-            };
-            lead_ins.record(worker, now, place);
+        let mut sites = 1..;
+        for steps in between_waits {
+            lead_ins.note_wait();
+            for (&(worker, kind), site) in steps.iter().zip(&mut sites) {
+                let place = Place {
+                    program: 0,
+                    site,
+                    previous: None,
+                    kind,
+                };
+                lead_ins.record(worker, place);
+            }
         }
-        let sites = lead_ins.before(0, 9).map(|place| place.site);
+        let sites = lead_ins.of(0).map(|place| place.site);
         assert_eq!(Vec::from_iter(sites), [2, 6]);
     }
 }

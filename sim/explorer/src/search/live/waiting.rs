@@ -389,6 +389,7 @@ impl Episode<'_> {
         if late > LEAST_LATENESS && self.waiting.is_handling {
             self.deployment.delayed_jobs = self.deployment.jobs;
         }
+        self.lead_ins.note_wait();
         // Round numbers are easier to read.
         let by = (target - now)
             .max(1)
