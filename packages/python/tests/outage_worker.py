@@ -39,7 +39,7 @@ def work(db):
             stop.wait(20)
         elif not (job := db.execute(CLAIM).fetchone()):
             stop.wait(20)
-        elif not stop.wait(3):
+        elif not stop.wait(0 if "computes" in traits else 3):
             os.write(3, f"job {job[0]} handled\n".encode())
             db.execute("DELETE FROM job WHERE id = %s", job)
         elif "discards" in traits:

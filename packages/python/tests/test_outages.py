@@ -117,6 +117,7 @@ def test_a_starting_worker_repeats_an_unacknowledged_job(tmp_path, fault, trait,
         long("outage", "spins", None),
         long("outage", "listens-once", "no longer listens on `jobs`"),
         long("shutdown", "hands-back", None),
+        long("shutdown", "computes", None),
         long("shutdown", "abandons", "still claimed, which then waited"),
         long("shutdown", "no-handler", "was ended by SIGTERM at once"),
         long("shutdown", "ignores", "was still running 30 s after SIGTERM"),
@@ -129,6 +130,7 @@ def test_a_pass(tmp_path, fault, trait, note):
     assert "at 3 of 3 points" in report
     assert "faults at only" not in report
     assert "it is unknown whether" not in report
+    assert ("saw no sleep" in report) == (trait == "computes"), report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
     if fault == "shutdown":

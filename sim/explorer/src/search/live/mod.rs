@@ -328,6 +328,9 @@ impl<'a> SeriesRun<'a> {
             notes.extend(self.run.false_alarm_notes());
         } else {
             notes.extend(tally.backlog_gap.take());
+            if series.is_sweep && self.run.global.has_contract() {
+                notes.extend(tally.unsignaled_handler_note());
+            }
             notes.extend(self.run.pool_note());
             notes.extend(self.run.difference_notes());
             // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.

@@ -87,6 +87,11 @@ impl Places {
             .position(|place| place.kind == PlaceKind::Event)
     }
 
+    /// Returns whether a worker has waited between a statement with rows, such as a claim, and the end of a job.
+    pub(super) fn has_lead_ins(&self) -> bool {
+        !self.lead_ins.is_empty()
+    }
+
     pub(super) fn is_lead_in(&self, place: Place) -> bool {
         self.lead_ins.contains(&place)
     }
