@@ -114,6 +114,45 @@ def test_a_queue_may_expire_the_jobs_of_a_backlog(rowlock):
     assert "unless they are meant to expire" in " ".join(result.report.split())
 
 
+def batch_queue(rowlock, size, sleeps=1, budget=10_000):
+    """Returns the check of a worker that leases this many jobs for 30 s, and needs 2 s for each."""
+
+    def worker(url):
+        claim = (
+            "UPDATE job SET due = now() + interval '30 seconds' WHERE id IN (SELECT id FROM job "
+            "WHERE due <= now() ORDER BY id LIMIT %s FOR UPDATE SKIP LOCKED) RETURNING id"
+        )
+        with psycopg.connect(url, autocommit=True) as connection:
+            while True:
+                for job in connection.execute(claim, [size]).fetchall():
+                    for _ in range(sleeps):
+                        time.sleep(2 / sleeps)
+                    report(f"job {job[0]} handled")
+                    connection.execute("DELETE FROM job WHERE id = %s", job)
+                time.sleep(5)
+
+    rowlock.setup("CREATE TABLE job (id int, due timestamptz)")
+    rowlock.enqueue("INSERT INTO job VALUES ({n}, now())")
+    return rowlock.process(worker, count=2).handled("job {n} handled").faults("none").budget(budget)
+
+
+# With a longer queue than one batch, both workers would be busy when their leases expire.
+@pytest.mark.parametrize("size", [18, 40])
+def test_a_full_batch_outlasts_its_lease(rowlock, size):
+    result = batch_queue(rowlock, size).assert_violated("only a fault repeats a job")
+    assert f"{size} jobs are waiting when the workers start" in " ".join(result.report.split())
+
+
+def test_the_sleeps_of_a_batch_that_ends_before_its_lease_are_not_prolonged(rowlock):
+    result = batch_queue(rowlock, 13, sleeps=10).assert_no_violation()
+    assert "a full batch" not in " ".join(result.report.split())
+
+
+def test_a_note_says_that_the_budget_has_not_filled_a_batch(rowlock):
+    result = batch_queue(rowlock, 20, sleeps=20, budget=3000).assert_no_violation()
+    assert "does not cover a full batch" in " ".join(result.report.split())
+
+
 def test_listening_workers_find_several_jobs_at_once(rowlock):
     # The worker handles only the first of the jobs that this takes.
     claim = "UPDATE job SET taken = true WHERE NOT taken RETURNING id"

@@ -14,6 +14,7 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, ErrorClass, Property, Value, work};
 
+use super::backlog::RowCounts;
 use super::claims::Claims;
 use super::disruption::{Outage, Shutdown};
 use super::doubts::Doubts;
@@ -148,6 +149,8 @@ pub(super) struct Deployment {
     events: BTreeMap<Arc<str>, u32>,
     /// The events that have reported a job as handled, if the contract of a job queue is checked.
     handled_events: BTreeSet<Arc<str>>,
+    /// The row counts of the workers' statements in an episode with a [backlog](super::backlog).
+    pub(super) row_counts: RowCounts,
     /// For each connection, the digest that identifies the text of the last statement that it has executed.
     last_sites: BTreeMap<usize, Option<u64>>,
     pub(super) injected_faults: Vec<InjectedFault>,
@@ -190,7 +193,7 @@ pub(super) struct Tally {
     /// A kind of fault after which a [solo](super::solo) has lost its job, although its worker was not
     /// stalled. The worker may have discarded the job, or the job may have needed one of the other workers.
     pub(super) suspected_fault: Option<FaultKind>,
-    /// Why the episode with a [backlog](super::backlog) could not be judged.
+    /// What the episodes with a [backlog](super::backlog) have not covered.
     pub(super) backlog_gap: Option<Note>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(super) has_late_repetition: bool,
@@ -424,7 +427,8 @@ impl<'a> Episode<'a> {
             if needs_workers || self.deployment.has_job_in_doubt() {
                 return Ok(Outcome::JobInDoubt);
             }
-            if self.has_timed_out {
+            let has_probed = self.plan.is_probe() && !self.deployment.handled_events.is_empty();
+            if self.has_timed_out || has_probed {
                 return Ok(Outcome::Done);
             }
             if work::is_exhausted() {
@@ -644,6 +648,9 @@ impl<'a> Episode<'a> {
             self.hold_reply(process)?;
         }
         self.apply_preemptibly(process, choice)?;
+        if self.plan.backlog_age.is_some() {
+            self.count_rows(site);
+        }
         if brings_job {
             self.add_job()?;
         }

@@ -535,7 +535,12 @@ impl Episode<'_> {
             || self.needs_punctual_timers()
             || (is_handling && quiet_steps < HANDLING_STEPS)
         {
-            LEAST_LATENESS
+            // The lateness of each timer in a handler would add up over a long batch.
+            if self.plan.fills_batch() {
+                0
+            } else {
+                LEAST_LATENESS
+            }
         } else if self.delay.is_none() && (awaits_job || awaits_repetition) {
             allowed_lateness(self.bounds).max(HOUR)
         } else if self.plan.is_race && !self.waiting.is_handling {
