@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::fault::RowNote;
+use rowlock_model::fault::{FaultKind, RowNote};
+use rowlock_model::note::Note;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId};
 use rowlock_model::{Dialect, work};
 
 use super::claims::Writer;
-use super::episode::{Episode, emitted};
+use super::episode::{Episode, Tally, emitted};
 use super::plan::{Fault, Injection, Moment, OutageForm, SECOND};
 use super::story::duration;
 use super::waiting::PUNCTUAL_STEPS;
@@ -62,6 +63,27 @@ pub(super) struct Shutdown {
     deadline: i64,
     /// Whether the signal has ended the program at once.
     is_unhandled: bool,
+}
+
+impl Tally {
+    /// Returns a warning if the workers react to `SIGTERM`, but the sweep has found no wait in their job handler.
+    /// Rowlock sends a signal only to a program that waits.
+    pub(super) fn unsignaled_handler_note(&self) -> Option<Note> {
+        let mut rows = self.faults.rows.iter();
+        let row = rows.find(|row| row.fault == Some(FaultKind::Shutdown) && row.episodes > 0)?;
+        // A missing signal handler shows only at some points, so all of them must have been hit.
+        let reacts = row.points_hit == row.points
+            && [RowNote::UnhandledSignal, RowNote::Killed]
+                .iter()
+                .all(|note| !row.notes.contains_key(note));
+        (reacts && !self.places.has_lead_ins()).then(|| {
+            Note::coverage(
+                "Rowlock saw no sleep between the claim of a job and the end of its handler, and \
+                 sends no SIGTERM while a program only computes; let the handler sleep for a second \
+                 wherever your real one takes time",
+            )
+        })
+    }
 }
 
 impl Episode<'_> {

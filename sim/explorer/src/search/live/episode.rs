@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::fault::{FaultKind, FaultTable, ONLY_A_FAULT_REPEATS, Repetition, RowNote};
+use rowlock_model::fault::{FaultKind, FaultTable, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
@@ -209,27 +209,6 @@ pub(super) struct Tally {
     /// The programs that are known to finish jobs, because a step of theirs has satisfied the end
     /// conditions. Each is given by its index among the process specifications.
     pub(super) handlers: BTreeSet<usize>,
-}
-
-impl Tally {
-    /// Returns a warning if the workers react to `SIGTERM`, but the sweep has found no wait in their job handler.
-    /// Rowlock sends a signal only to a program that waits.
-    pub(super) fn unsignaled_handler_note(&self) -> Option<Note> {
-        let mut rows = self.faults.rows.iter();
-        let row = rows.find(|row| row.fault == Some(FaultKind::Shutdown) && row.episodes > 0)?;
-        // A missing signal handler shows only at some points, so all of them must have been hit.
-        let reacts = row.points_hit == row.points
-            && [RowNote::UnhandledSignal, RowNote::Killed]
-                .iter()
-                .all(|note| !row.notes.contains_key(note));
-        (reacts && !self.places.has_lead_ins()).then(|| {
-            Note::coverage(
-                "Rowlock saw no sleep between the claim of a job and the end of its handler, and \
-                 sends no SIGTERM while a program only computes; let the handler sleep for a second \
-                 wherever your real one takes time",
-            )
-        })
-    }
 }
 
 /// The state of one running *episode*: a random test that gives the workers a few jobs, injects at
