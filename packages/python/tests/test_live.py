@@ -114,8 +114,8 @@ def test_a_queue_may_expire_the_jobs_of_a_backlog(rowlock):
     assert "unless they are meant to expire" in " ".join(result.report.split())
 
 
-def batch_queue(rowlock, size, sleeps=1, budget=10_000):
-    """Returns the check of a worker that leases this many jobs for 30 s, and needs 2 s for each."""
+def batch_queue(rowlock, size, sleeps=1, budget=10_000, seconds=2):
+    """Returns the check of a worker that leases `size` jobs for 30 s, and needs `seconds` for each."""
 
     def worker(url):
         claim = (
@@ -126,7 +126,7 @@ def batch_queue(rowlock, size, sleeps=1, budget=10_000):
             while True:
                 for job in connection.execute(claim, [size]).fetchall():
                     for _ in range(sleeps):
-                        time.sleep(2 / sleeps)
+                        time.sleep(seconds / sleeps)
                     report(f"job {job[0]} handled")
                     connection.execute("DELETE FROM job WHERE id = %s", job)
                 time.sleep(5)
@@ -143,8 +143,9 @@ def test_a_full_batch_outlasts_its_lease(rowlock, size):
     assert f"{size} jobs are waiting when the workers start" in " ".join(result.report.split())
 
 
-def test_the_sleeps_of_a_batch_that_ends_before_its_lease_are_not_prolonged(rowlock):
-    result = batch_queue(rowlock, 13, sleeps=10).assert_no_violation()
+@pytest.mark.parametrize(("size", "seconds", "sleeps"), [(13, 2, 10), (6, 4.8, 20)])
+def test_the_sleeps_of_a_batch_are_not_prolonged(rowlock, size, seconds, sleeps):
+    result = batch_queue(rowlock, size, sleeps, seconds=seconds).assert_no_violation()
     assert "a full batch" not in " ".join(result.report.split())
 
 

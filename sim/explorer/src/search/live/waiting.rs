@@ -535,8 +535,8 @@ impl Episode<'_> {
             || self.needs_punctual_timers()
             || (is_handling && quiet_steps < HANDLING_STEPS)
         {
-            // The lateness of each timer in a handler would add up over a long batch.
-            if self.plan.fills_batch() {
+            // The lateness of each timer in a handler would add up over the jobs of a batch.
+            if self.plan.backlog_age.is_some() {
                 0
             } else {
                 LEAST_LATENESS
