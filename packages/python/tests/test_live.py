@@ -137,9 +137,10 @@ def batch_queue(rowlock, size, sleeps=1, budget=10_000, seconds=2):
 
 
 # With a longer queue than one batch, both workers would be busy when their leases expire.
-@pytest.mark.parametrize("size", [18, 40])
-def test_a_full_batch_outlasts_its_lease(rowlock, size):
-    result = batch_queue(rowlock, size).assert_violated("only a fault repeats a job")
+@pytest.mark.parametrize(("size", "seconds"), [(6, 8), (18, 2), (40, 2)])
+def test_a_full_batch_outlasts_its_lease(rowlock, size, seconds):
+    check = batch_queue(rowlock, size, seconds=seconds)
+    result = check.assert_violated("only a fault repeats a job")
     assert f"{size} jobs are waiting when the workers start" in " ".join(result.report.split())
 
 

@@ -15,7 +15,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_engine::database::Response;
 use rowlock_engine::interrupt;
 use rowlock_model::note::Note;
 use rowlock_model::schedule::Choice;
@@ -37,15 +36,33 @@ const JOBS: usize = 6;
 /// The number of jobs in the largest batch that is tested.
 const BATCH_MAX: usize = 100;
 
-/// The number of jobs in the *probe*, a backlog that only measures the size of a batch. Its episode ends
-/// as soon as one job has been handled.
-const PROBE_JOBS: usize = BATCH_MAX + 1;
-
-/// The probe and the batches may use the steps that the check has left, divided by this number.
+/// The measurement and the batches may use the steps that the check has left, divided by this number.
 const BUDGET_DIVISOR: u64 = 10;
 
-/// Returns why the episode with `plan` could not be judged, unless `halt` must end the series.
-fn gap(halt: &Halt, plan: &Plan) -> Option<String> {
+/// The backlogs on which the workers are tested, in this order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backlog {
+    /// A few jobs, which show how the workers treat old jobs.
+    First,
+    /// More jobs than the largest batch that is tested. They only measure the size of a batch, so the
+    /// episode ends as soon as one job has been handled.
+    Measurement,
+    /// Exactly one batch, which has this many jobs.
+    Batch(usize),
+}
+
+impl Backlog {
+    fn jobs(self) -> usize {
+        match self {
+            Backlog::First => JOBS,
+            Backlog::Measurement => BATCH_MAX + 1,
+            Backlog::Batch(jobs) => jobs,
+        }
+    }
+}
+
+/// Returns why the episode with `backlog` could not be judged, unless `halt` must end the series.
+fn gap(halt: &Halt, backlog: Backlog) -> Option<String> {
     Some(match halt {
         Halt::Failed(_) | Halt::Error(_) => return None,
         Halt::Inconclusive(verdict)
@@ -56,14 +73,14 @@ fn gap(halt: &Halt, plan: &Plan) -> Option<String> {
         Halt::Discarded(property) => format!(
             "a run with {} such jobs violates `{property}`, which is a bug unless the queue may \
              discard old jobs",
-            plan.backlog_jobs()
+            backlog.jobs()
         ),
         Halt::JobInDoubt => {
             "the jobs could not all be added while no worker was running".to_owned()
         }
         Halt::OutOfBudget => "the budget was too small for that run".to_owned(),
         // The first backlog has shown that the workers accept old jobs.
-        Halt::Inconclusive(_) if plan.fills_batch() => {
+        Halt::Inconclusive(_) if backlog != Backlog::First => {
             "that run did not finish, most likely because the budget was too small".to_owned()
         }
         Halt::Inconclusive(_) => {
@@ -78,16 +95,17 @@ fn gap(halt: &Halt, plan: &Plan) -> Option<String> {
 /// [digest](super::places::site) of the statement.
 pub(super) type RowCounts = BTreeMap<u64, usize>;
 
-/// Returns the sizes that a batch may have, from the row counts with the `first` backlog and with the `probe`.
+/// Returns the sizes that a batch may have, from the row counts with the `first` backlog and those `measured` with
+/// [many jobs](Backlog::Measurement).
 ///
-/// A statement that has taken the whole first backlog counts only if it gets more rows in the probe. Batches
-/// of up to [`BATCH_JOBS`] are left out, because the other episodes have them.
-fn batch_sizes(first: &RowCounts, probe: &RowCounts) -> BTreeSet<usize> {
+/// A statement that has taken the whole first backlog counts only if it gets more rows in the measurement.
+/// Batches of up to [`BATCH_JOBS`] are left out, because the other episodes have them.
+fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     let size = |(site, rows): (&u64, &usize)| {
         if *rows < JOBS {
             Some(*rows).filter(|rows| *rows > BATCH_JOBS)
         } else {
-            probe.get(site).copied().filter(|more| more > rows)
+            measured.get(site).copied().filter(|more| more > rows)
         }
     };
     first.iter().filter_map(size).collect()
@@ -98,25 +116,15 @@ impl Plan {
     pub(super) fn backlog_jobs(&self) -> usize {
         self.backlog_age.map_or(0, |_| self.arrivals.len())
     }
-
-    /// Returns whether the episode has a backlog whose size was chosen to fill a batch.
-    pub(super) fn fills_batch(&self) -> bool {
-        self.backlog_jobs() > BATCH_JOBS && self.backlog_jobs() != JOBS
-    }
-
-    /// Returns whether the episode is the [probe](PROBE_JOBS).
-    pub(super) fn is_probe(&self) -> bool {
-        self.backlog_jobs() == PROBE_JOBS
-    }
 }
 
 impl SeriesRun<'_> {
     /// Runs the episodes with a backlog. The first of them may take `steps` steps.
     ///
     /// # Errors
-    /// Returns the failure of such an episode, or the reason why the check cannot go on.
+    /// Returns the failure of an episode with a backlog, or the reason why the check cannot go on.
     pub(super) fn test_backlog(&mut self, steps: u64, sampler: &mut Sampler) -> Result<(), Halt> {
-        let Some(first) = self.run_backlog(JOBS, steps, sampler)? else {
+        let Some(first) = self.run_backlog(Backlog::First, steps, sampler)? else {
             return Ok(());
         };
         // A batch can outlast a lease only if its jobs take time.
@@ -125,18 +133,17 @@ impl SeriesRun<'_> {
         }
         let end = work::spent().saturating_add(steps.max(work::left() / BUDGET_DIVISOR));
         let left = || end.saturating_sub(work::spent());
-        let mut probe = RowCounts::new();
-        if first.values().any(|rows| *rows >= JOBS) {
-            let counts = self.tally.counts.clone();
-            probe = self
-                .run_backlog(PROBE_JOBS, left(), sampler)?
-                .unwrap_or_default();
-            // The probe leaves its jobs unfinished, which must not look as if they were lost.
-            self.tally.counts = counts;
-        }
-        let sizes = batch_sizes(&first, &probe);
+        let measured = if first.values().any(|rows| *rows >= JOBS) {
+            self.run_backlog(Backlog::Measurement, left(), sampler)?
+        } else {
+            None
+        };
+        let sizes = batch_sizes(&first, &measured.unwrap_or_default());
         for jobs in BTreeSet::from_iter(sizes.iter().map(|jobs| BATCH_MAX.min(*jobs))) {
-            if self.run_backlog(jobs, left(), sampler)?.is_none() {
+            if self
+                .run_backlog(Backlog::Batch(jobs), left(), sampler)?
+                .is_none()
+            {
                 return Ok(());
             }
         }
@@ -150,12 +157,12 @@ impl SeriesRun<'_> {
         Ok(())
     }
 
-    /// Starts again from the setup, and runs an episode with a backlog of `jobs` jobs for at most `steps`
+    /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
     /// steps. Returns the row counts of the statements that do not only occur at startup. If the episode cannot be judged,
     /// it returns `None`, and leaves a note with the reason.
     fn run_backlog(
         &mut self,
-        jobs: usize,
+        backlog: Backlog,
         steps: u64,
         sampler: &mut Sampler,
     ) -> Result<Option<RowCounts>, Halt> {
@@ -163,9 +170,11 @@ impl SeriesRun<'_> {
         let age = max_delay(&self.run.bounds).max(HOUR);
         let plan = Plan {
             backlog_age: Some(age),
+            ends_after_one_job: backlog == Backlog::Measurement,
             gathering: RACE_GATHERING,
-            ..Plan::orderly(sampler, jobs, None)
+            ..Plan::orderly(sampler, backlog.jobs(), None)
         };
+        let counts_before = self.tally.counts.clone();
         self.forget();
         self.plans = vec![plan.clone()];
         let allowance = Allowance::part(steps);
@@ -178,9 +187,18 @@ impl SeriesRun<'_> {
                 return Err(halt);
             }
         }
-        if let Some(reason) = result.as_ref().err().and_then(|halt| gap(halt, &plan)) {
+        let gap = result.as_ref().err().and_then(|halt| gap(halt, backlog));
+        let ends_series = result.is_err() && gap.is_none();
+        if plan.ends_after_one_job && !ends_series {
+            // The jobs that the episode leaves unfinished must not look as if they were lost.
+            self.tally.counts = counts_before;
+        } else if gap.is_none() {
+            self.tally.counts.episodes += 1;
+            self.tally.faults.row(None).episodes += 1;
+        }
+        if let Some(reason) = gap {
             let age = duration(age);
-            let subject = if plan.fills_batch() {
+            let subject = if backlog != Backlog::First {
                 "a full batch of jobs"
             } else if self.tally.places.has_lead_ins() {
                 &format!("a full batch, or any jobs that are {age} old when the workers start")
@@ -191,8 +209,6 @@ impl SeriesRun<'_> {
             self.tally.backlog_gap = Some(Note::coverage(text));
             return Ok(None);
         }
-        self.tally.counts.episodes += 1;
-        self.tally.faults.row(None).episodes += u64::from(!plan.is_probe());
         result?;
         let places = self.profile.places.get().map_or(&[][..], Places::all);
         let mut counts = std::mem::take(&mut self.deployment.row_counts);
@@ -209,13 +225,11 @@ impl Episode<'_> {
 
     /// Records how many rows the last step has returned or changed. `site` is the digest of its statement.
     pub(super) fn count_rows(&mut self, site: u64) {
-        let results = match &self.global.effects.response {
-            Some(Response::Exec(Ok(result))) => std::slice::from_ref(result),
-            Some(Response::Batch(Ok(batch))) => &batch.replies[..],
-            _ => return,
+        let Some(response) = &self.global.effects.response else {
+            return;
         };
         let largest = self.deployment.row_counts.entry(site).or_default();
-        for result in results {
+        for result in response.replies() {
             *largest = result
                 .rows
                 .len()
@@ -248,10 +262,10 @@ mod tests {
     #[test]
     fn a_batch_has_as_many_jobs_as_a_statement_has_rows() {
         // The position in each list identifies a statement.
-        let sizes = |first: &[usize], probe: &[usize]| {
-            let [first, probe] =
-                [first, probe].map(|rows| (0..).zip(rows.iter().copied()).collect());
-            Vec::from_iter(batch_sizes(&first, &probe))
+        let sizes = |first: &[usize], measured: &[usize]| {
+            let [first, measured] =
+                [first, measured].map(|rows| (0..).zip(rows.iter().copied()).collect());
+            Vec::from_iter(batch_sizes(&first, &measured))
         };
         assert_eq!(sizes(&[0, 1, 2], &[]), [0; 0]);
         assert_eq!(sizes(&[0, 1, 3], &[]), [3]);

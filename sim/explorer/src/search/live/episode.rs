@@ -406,8 +406,9 @@ impl<'a> Episode<'a> {
             if needs_workers || self.deployment.has_job_in_doubt() {
                 return Ok(Outcome::JobInDoubt);
             }
-            let has_probed = self.plan.is_probe() && !self.deployment.handled_events.is_empty();
-            if self.has_timed_out || has_probed {
+            let has_measured =
+                self.plan.ends_after_one_job && !self.deployment.handled_events.is_empty();
+            if self.has_timed_out || has_measured {
                 return Ok(Outcome::Done);
             }
             if work::is_exhausted() {

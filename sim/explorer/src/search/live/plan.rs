@@ -266,6 +266,8 @@ pub(super) struct Plan {
     /// If the jobs form a [backlog](super::backlog), the time between the last job and the start of
     /// the workers, in microseconds.
     pub(super) backlog_age: Option<i64>,
+    /// Whether the episode ends as soon as one job has been handled, and leaves the others unfinished.
+    pub(super) ends_after_one_job: bool,
 }
 
 /// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual), and all later ones.
@@ -328,6 +330,7 @@ impl Plan {
             settling_steps: None,
             solo: None,
             backlog_age: None,
+            ends_after_one_job: false,
         }
     }
 
@@ -385,6 +388,7 @@ impl Plan {
             settling_steps: None,
             solo: None,
             backlog_age: None,
+            ends_after_one_job: false,
         }
     }
 }

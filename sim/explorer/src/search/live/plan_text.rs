@@ -118,6 +118,7 @@ impl Display for Plan {
             awaits_listeners,
             solo,
             backlog_age,
+            ends_after_one_job,
         } = self;
         write!(
             f,
@@ -133,6 +134,9 @@ impl Display for Plan {
         }
         if let Some(age) = backlog_age {
             write!(f, " backlog-age={age}")?;
+        }
+        if *ends_after_one_job {
+            f.write_str(" ends-after-one-job=true")?;
         }
         fault.iter().try_for_each(|fault| write_fault(f, fault))
     }
@@ -212,6 +216,7 @@ impl FromStr for Plan {
             awaits_listeners: fields.get("awaits-listeners")?,
             solo: solo.map(|(worker, patience)| Solo { worker, patience }),
             backlog_age: fields.optional("backlog-age")?,
+            ends_after_one_job: fields.optional("ends-after-one-job")?.unwrap_or(false),
         })
     }
 }
@@ -243,6 +248,7 @@ mod tests {
                     }),
                     settling_steps: is_odd.then_some(7),
                     backlog_age: is_odd.then_some(9),
+                    ends_after_one_job: is_odd,
                     ..Plan::draw(
                         &mut sampler,
                         Some(kind),

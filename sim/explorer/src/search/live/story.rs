@@ -237,7 +237,7 @@ pub(super) fn tell(
         .deployment
         .plans
         .first()
-        .filter(|plan| plan.fills_batch())
+        .filter(|plan| plan.backlog_jobs() > 1)
     {
         let mut text = format!(
             "{} jobs are waiting when the workers start",
