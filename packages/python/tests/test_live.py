@@ -141,7 +141,9 @@ def batch_queue(rowlock, size, sleeps=1, budget=10_000, seconds=2):
 def test_a_full_batch_outlasts_its_lease(rowlock, size, seconds):
     check = batch_queue(rowlock, size, seconds=seconds)
     result = check.assert_violated("only a fault repeats a job")
-    assert f"{size} jobs are waiting when the workers start" in " ".join(result.report.split())
+    text = " ".join(result.report.split())
+    assert f"{size} jobs are waiting when the workers start" in text
+    assert "Its deadline passed, and" in text
 
 
 @pytest.mark.parametrize(("size", "seconds", "sleeps"), [(13, 2, 10), (6, 4.8, 20)])

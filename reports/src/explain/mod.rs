@@ -13,7 +13,7 @@ mod upgrade;
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, LockFate, Pattern};
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::{RowVersion, Trace};
-use rowlock_model::live::rough_duration_text;
+use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
@@ -130,11 +130,12 @@ pub(crate) fn process(label: &str) -> &str {
     label.split('/').next().unwrap_or(label)
 }
 
-/// Returns whether a run is an episode of workers. Such a run is recognized by its first
-/// event other than a clock advance, which is the start of a program.
+/// Returns whether a run is an episode of workers. Such a run begins with the start of a program, apart
+/// from clock advances and the steps in which the producer adds a backlog of jobs.
 pub(crate) fn is_episode<'a>(frames: impl IntoIterator<Item = &'a Frame>) -> bool {
-    let mut frames = frames.into_iter();
-    let first = frames.find(|frame| !matches!(frame.kind, EventKind::Advance(_)));
+    let first = frames.into_iter().find(|frame| {
+        !matches!(frame.kind, EventKind::Advance(_)) && process(&frame.actor) != ENQUEUE
+    });
     first
         .is_some_and(|frame| frame.statement.is_none() && frame.step.as_deref() == Some(START_STEP))
 }
