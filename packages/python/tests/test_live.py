@@ -115,7 +115,7 @@ def test_a_queue_may_expire_the_jobs_of_a_backlog(rowlock):
 
 
 def batch_queue(rowlock, size, sleeps=1, budget=10_000, seconds=2):
-    """Returns the check of a worker that leases `size` jobs for 30 s, and needs `seconds` for each."""
+    """Returns the check of a worker that leases `size` jobs for 30 s. Each takes `seconds`."""
 
     def worker(url):
         claim = (
@@ -138,12 +138,14 @@ def batch_queue(rowlock, size, sleeps=1, budget=10_000, seconds=2):
 
 # With a longer queue than one batch, both workers would be busy when their leases expire.
 @pytest.mark.parametrize(("size", "seconds"), [(6, 8), (18, 2), (40, 2)])
-def test_a_full_batch_outlasts_its_lease(rowlock, size, seconds):
+def test_a_full_batch_outlasts_its_lease(rowlock, monkeypatch, size, seconds):
+    monkeypatch.setenv("ROWLOCK_FIXES", "auto")
     check = batch_queue(rowlock, size, seconds=seconds)
     result = check.assert_violated("only a fault repeats a job")
     text = " ".join(result.report.split())
     assert f"{size} jobs are waiting when the workers start" in text
     assert "Its deadline passed, and" in text
+    assert "finish each job before its lease ends" in text
 
 
 @pytest.mark.parametrize(("size", "seconds", "sleeps"), [(13, 2, 10), (6, 4.8, 20)])

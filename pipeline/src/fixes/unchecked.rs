@@ -3,6 +3,7 @@
 
 use rowlock_model::blame::{BlameKind, BlamedStatement};
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
+use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::sql_text::{Statement, fold};
 use rowlock_model::{Dialect, ErrorClass, Outcome};
@@ -206,7 +207,22 @@ fn refused_upgrade(history: &History<'_>) -> Option<Unchecked> {
     })
 }
 
-/// Returns the advice to reject the write of a late worker, if the violation is due to a lease that
+/// Returns what the code must achieve if a worker has lost its lease. A fault can outlast any lease, so the
+/// write of the late worker must be rejected. If a job is repeated without a fault, that is not enough,
+/// because the handler would still run twice in normal operation.
+fn lease_need(history: &History<'_>) -> Need {
+    if history
+        .violation
+        .property
+        .is_stated_as(ONLY_A_FAULT_REPEATS)
+    {
+        Need::KeepLease
+    } else {
+        Need::FenceLease
+    }
+}
+
+/// Returns the [advice about leases](lease_need), if the violation is due to a lease that
 /// has expired. A violation that also needs a crash or a lost reply has another pattern, and gets no
 /// such advice.
 fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
@@ -221,7 +237,7 @@ fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
         _ => None,
     })?;
     Some(Unchecked {
-        need: Need::FenceLease,
+        need: lease_need(history),
         table: Some(claim.table.clone()),
         check: history.sender(history.at(claim.step)?),
         act: history.sender(history.at(takeover)?),
@@ -288,7 +304,7 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
             })
         });
         (is_released && late.site != claim.site).then(|| Unchecked {
-            need: Need::FenceLease,
+            need: lease_need(history),
             table: claim.statement.table().map(|table| table.name),
             check: history.sender(claim),
             act: history.sender(takeover),

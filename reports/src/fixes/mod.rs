@@ -304,6 +304,9 @@ pub enum Need {
     /// write that finishes a job must succeed only for the latest claim. Here the check is the
     /// statement that took the lease, and the act is the one that took the job over.
     FenceLease,
+    /// A job is claimed again although no fault has occurred. The job must be finished before its
+    /// lease ends. The check and the act are the same as for [`Need::FenceLease`].
+    KeepLease,
     /// The transactions of a deadlock must take their locks in the same order.
     LockOrder,
     /// A transaction on SQLite must take the write lock before it reads.

@@ -290,6 +290,16 @@ impl Unchecked {
                         .to_owned(),
                 ),
             ),
+            Need::KeepLease => (
+                "finish each job before its lease ends".to_owned(),
+                format!("so that {act} cannot claim the job again"),
+                Some(
+                    "For example, renew the lease, make it longer, or claim fewer jobs at once. Also \
+                     check that the lease starts when the job is claimed, and that the job's completion \
+                     is committed."
+                        .to_owned(),
+                ),
+            ),
             Need::LockOrder => (
                 "take the locks in one order everywhere".to_owned(),
                 format!("or retry whichever transaction gets the error when {act} deadlocks"),

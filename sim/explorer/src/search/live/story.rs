@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rowlock_model::cause::{Cause, Fact};
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS};
+use rowlock_model::fault::FaultKind;
 use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
@@ -233,21 +233,10 @@ pub(super) fn tell(
     } else {
         Note::hint(text)
     });
-    if let Some(plan) = failure
-        .deployment
-        .plans
-        .first()
-        .filter(|plan| plan.backlog_jobs() > 1)
-    {
-        let mut text = format!(
-            "{} jobs are waiting when the workers start",
-            plan.backlog_jobs()
-        );
-        if failure.property.is_stated_as(ONLY_A_FAULT_REPEATS) {
-            text += "; if a worker claims several jobs at once, check that its lease lasts until the \
-                     last one is finished, and otherwise claim fewer or renew the lease";
-        }
-        notes.push(Note::hint(text));
+    if let Some(jobs @ 2..) = failure.deployment.plans.first().map(Plan::backlog_jobs) {
+        notes.push(Note::hint(format!(
+            "{jobs} jobs are waiting when the workers start"
+        )));
     }
     notes.extend(failure.wait_micros.map(|micros| {
         Note::hint(match micros {
