@@ -45,12 +45,20 @@ pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBu
 
 /// Returns a migration without the section that reverts it.
 pub(super) fn up_section(text: &str) -> &str {
+    let mut has_up_marker = false;
     let lines = text.split_inclusive('\n').take_while(|line| {
-        let starts_with = |marker: &&str| {
-            let start = line.get(..marker.len());
+        let Some(comment) = line.trim_start().strip_prefix("--") else {
+            return true;
+        };
+        let comment = comment.trim_start_matches(['-', ' ', '\t']);
+        let starts_with = |text: &str, marker: &str| {
+            let start = text.get(..marker.len());
             start.is_some_and(|start| start.eq_ignore_ascii_case(marker))
         };
-        !DOWN_MARKERS.iter().any(starts_with)
+        // The markers of node-pg-migrate could begin an ordinary comment, so they count only as a pair.
+        has_up_marker |= starts_with(comment, "up migration");
+        let is_down = has_up_marker && starts_with(comment, "down migration");
+        !is_down && !DOWN_MARKERS.iter().any(|marker| starts_with(line, marker))
     });
     &text[..lines.map(str::len).sum::<usize>()]
 }
@@ -199,4 +207,18 @@ fn descendants(
         }
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_down_section_of_node_pg_migrate_follows_an_up_section() {
+        let up = "-- Up Migration\nCREATE TABLE t ();\n";
+        let both = format!("{up}---- Down Migration: remove t\nDROP TABLE t;");
+        assert_eq!(up_section(&both), up);
+        let prose = "-- Down migrations are in another file.\nCREATE TABLE t ();";
+        assert_eq!(up_section(prose), prose);
+    }
 }
