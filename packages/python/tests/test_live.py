@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import itertools
+import re
 import select
 import sys
 import time
@@ -151,7 +152,11 @@ def test_a_full_batch_outlasts_its_lease(rowlock, monkeypatch, size, seconds):
 @pytest.mark.parametrize(("size", "seconds", "sleeps"), [(13, 2, 10), (6, 4.8, 20)])
 def test_the_sleeps_of_a_batch_are_not_prolonged(rowlock, size, seconds, sleeps):
     result = batch_queue(rowlock, size, sleeps, seconds=seconds).assert_no_violation()
-    assert "a full batch" not in " ".join(result.report.split())
+    text = " ".join(result.report.split())
+    assert "a full batch" not in text
+    took = re.search(rf"the workers needed ([\d.]+) s for {size} waiting jobs", text)
+    # The time is rounded, and includes the start of the workers.
+    assert 0 <= float(took[1]) - size * seconds <= 2
 
 
 def test_a_note_says_that_the_budget_has_not_filled_a_batch(rowlock):

@@ -14,6 +14,7 @@
 //! that were added before its consumer subscribed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use rowlock_engine::interrupt;
 use rowlock_model::note::Note;
@@ -91,6 +92,22 @@ fn gap(halt: &Halt, backlog: Backlog) -> Option<String> {
     })
 }
 
+/// Returns what remains unknown after the workers have handled a batch in `micros` microseconds, and have
+/// repeated no job. `rows` is the size of the batch, of which at most [`BATCH_MAX`] jobs were tested.
+///
+/// The lease may have expired unnoticed, as it does if a periodic task releases jobs and was not yet due.
+fn batch_note(rows: usize, micros: i64) -> Note {
+    let jobs = rows.min(BATCH_MAX);
+    let more = if rows > jobs { "more than " } else { "" };
+    Note::coverage(format!(
+        "one statement of a worker reads or changes {more}{jobs} rows, which may be a batch of jobs; \
+         the workers needed {} for {jobs} waiting jobs, which Rowlock tried only at their start and \
+         without a fault; if a batch has a lease, check that the lease outlasts the whole batch and \
+         any pause that you want to tolerate",
+        duration(micros)
+    ))
+}
+
 /// The largest number of rows that each statement has returned or changed. The key is the
 /// [digest](super::places::site) of the statement.
 pub(super) type RowCounts = BTreeMap<u64, usize>;
@@ -98,14 +115,17 @@ pub(super) type RowCounts = BTreeMap<u64, usize>;
 /// Returns the sizes that a batch may have, from the row counts with the `first` backlog and those `measured` with
 /// [many jobs](Backlog::Measurement).
 ///
-/// A statement that has taken the whole first backlog counts only if it gets more rows in the measurement.
+/// A count above [`JOBS`] is a batch only if it grows in the measurement.
 /// Batches of up to [`BATCH_JOBS`] are left out, because the other episodes have them.
 fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     let size = |(site, rows): (&u64, &usize)| {
         if *rows < JOBS {
             Some(*rows).filter(|rows| *rows > BATCH_JOBS)
         } else {
-            measured.get(site).copied().filter(|more| more > rows)
+            measured
+                .get(site)
+                .copied()
+                .filter(|more| more > rows || [*rows, *more] == [JOBS; 2])
         }
     };
     first.iter().filter_map(size).collect()
@@ -139,20 +159,17 @@ impl SeriesRun<'_> {
             None
         };
         let sizes = batch_sizes(&first, &measured.unwrap_or_default());
-        for jobs in BTreeSet::from_iter(sizes.iter().map(|jobs| BATCH_MAX.min(*jobs))) {
-            if self
-                .run_backlog(Backlog::Batch(jobs), left(), sampler)?
-                .is_none()
-            {
-                return Ok(());
+        for rows in BTreeSet::from_iter(
+            sizes
+                .iter()
+                .map(|rows| Backlog::Measurement.jobs().min(*rows)),
+        ) {
+            let batch = Backlog::Batch(rows.min(BATCH_MAX));
+            if self.run_backlog(batch, left(), sampler)?.is_none() {
+                break;
             }
-        }
-        if sizes.last() > Some(&BATCH_MAX) {
-            self.tally.backlog_gap = Some(Note::coverage(format!(
-                "the result covers only batches of up to {BATCH_MAX} jobs, and one statement of a \
-                 worker reads or changes more; if it claims them, check that their lease lasts until \
-                 the last of them is finished"
-            )));
+            let Range { start, end } = self.deployment.backlog_period;
+            self.tally.backlog_gaps.push(batch_note(rows, end - start));
         }
         Ok(())
     }
@@ -206,7 +223,7 @@ impl SeriesRun<'_> {
                 &format!("jobs that are {age} old when the workers start")
             };
             let text = format!("the result does not cover {subject}: {reason}");
-            self.tally.backlog_gap = Some(Note::coverage(text));
+            self.tally.backlog_gaps.push(Note::coverage(text));
             return Ok(None);
         }
         result?;
@@ -250,6 +267,7 @@ impl Episode<'_> {
             self.apply(Choice::Advance(age))?;
         }
         self.deployment.starts = std::mem::take(&mut self.withheld_starts);
+        self.deployment.backlog_period = self.now()..self.now();
         self.waiting.note_disturbance(self.now());
         Ok(true)
     }
@@ -269,7 +287,7 @@ mod tests {
         };
         assert_eq!(sizes(&[0, 1, 2], &[]), [0; 0]);
         assert_eq!(sizes(&[0, 1, 3], &[]), [3]);
-        assert_eq!(sizes(&[1, 6], &[1, 6]), [0; 0]);
+        assert_eq!(sizes(&[1, 6], &[1, 6]), [6]);
         // The setup has added a seventh job, and the worker also reads 90 rows of settings.
         assert_eq!(sizes(&[7, 90], &[40, 90]), [40]);
         // One statement schedules all jobs, and another claims some of them.

@@ -4,6 +4,7 @@
 //! The module `waiting` decides what happens while no step is enabled.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
@@ -151,6 +152,8 @@ pub(super) struct Deployment {
     handled_events: BTreeSet<Arc<str>>,
     /// The row counts of the workers' statements in an episode with a [backlog](super::backlog).
     pub(super) row_counts: RowCounts,
+    /// In an episode with a backlog, the period from the start of the workers until the last handled job, in microseconds.
+    pub(super) backlog_period: Range<i64>,
     /// For each connection, the digest that identifies the text of the last statement that it has executed.
     last_sites: BTreeMap<usize, Option<u64>>,
     pub(super) injected_faults: Vec<InjectedFault>,
@@ -194,7 +197,7 @@ pub(super) struct Tally {
     /// stalled. The worker may have discarded the job, or the job may have needed one of the other workers.
     pub(super) suspected_fault: Option<FaultKind>,
     /// What the episodes with a [backlog](super::backlog) have not covered.
-    pub(super) backlog_gap: Option<Note>,
+    pub(super) backlog_gaps: Vec<Note>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(super) has_late_repetition: bool,
     /// The number of episodes that have ended with [`Outcome::JobInDoubt`].
@@ -1101,6 +1104,7 @@ impl<'a> Episode<'a> {
                     self.claims.note_event(line);
                     if self.global.has_contract() {
                         self.deployment.handled_events.insert(Arc::clone(line));
+                        self.deployment.backlog_period.end = self.now();
                     }
                 }
             }

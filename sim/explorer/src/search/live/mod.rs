@@ -327,7 +327,7 @@ impl<'a> SeriesRun<'a> {
         if has_violation {
             notes.extend(self.run.false_alarm_notes());
         } else {
-            notes.extend(tally.backlog_gap.take());
+            notes.append(&mut tally.backlog_gaps);
             if series.is_sweep && self.run.global.has_contract() {
                 notes.extend(tally.unsignaled_handler_note());
             }
