@@ -264,14 +264,16 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
             && sent.has_rows()
             && !sent.statement.writes().is_empty()
     });
-    // A claim returns the ID of its job, usually as its first column.
-    let job = |sent: &Sent<'_>| match sent.outcome? {
-        Outcome::Done(result) => result.rows.first()?.first().cloned(),
-        _ => None,
+    // A claim returns a row for each of its jobs, usually with the ID in the first column.
+    let jobs = |sent: &Sent<'_>| match sent.outcome {
+        Some(Outcome::Done(result)) => {
+            Vec::from_iter(result.rows.iter().filter_map(|row| row.first().cloned()))
+        }
+        _ => Vec::new(),
     };
     let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
     let mut claims = writes.clone().filter(|claim| {
-        job(claim).is_some()
+        !jobs(claim).is_empty()
             && violation
                 .blame
                 .iter()
@@ -282,10 +284,11 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
         let late = writes
             .clone()
             .find(|sent| sent.event > claim.event && is_holder(sent))?;
+        let claimed = jobs(claim);
         let takeover = history.alike(claim).find(|other| {
             (claim.event..late.event).contains(&other.event)
                 && !is_holder(other)
-                && job(other) == job(claim)
+                && jobs(other).iter().any(|job| claimed.contains(job))
         })?;
         // A release that needs no time to pass is a bug of its own, and not the end of a lease.
         let advance =

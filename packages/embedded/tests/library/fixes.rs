@@ -883,6 +883,17 @@ fn a_job_that_another_statement_releases_needs_a_fence() {
 }
 
 #[test]
+fn a_released_job_need_not_be_the_first_of_its_batch() {
+    let setup = "INSERT INTO job (id) VALUES (2)";
+    let steps = "{ sql = '''WITH old AS (DELETE FROM job WHERE id = 2 AND runs = 0 AND since < now() - interval '30 s' RETURNING id)
+            INSERT INTO job (id) SELECT id FROM old''' },
+        { name = 'claim', sql = 'UPDATE job SET since = now() WHERE since IS NULL RETURNING id' },
+        { when = 'claim.rows > 0', sql = 'UPDATE job SET runs = runs + 1 WHERE id = 2' }";
+    let never = "sql = 'SELECT id FROM job WHERE runs > 1'";
+    assert_eq!(need_of_workers(setup, never, steps), Need::FenceLease);
+}
+
+#[test]
 fn a_duplicate_attempt_in_a_function_needs_a_lock_on_the_job() {
     let setup = "CREATE TABLE attempt (job int PRIMARY KEY);
         CREATE FUNCTION claim() RETURNS void LANGUAGE plpgsql AS $$ BEGIN

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rowlock_model::cause::{Cause, Fact};
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::fault::FaultKind;
+use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS};
 use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
@@ -234,9 +234,19 @@ pub(super) fn tell(
         Note::hint(text)
     });
     if let Some(jobs @ 2..) = failure.deployment.plans.first().map(Plan::backlog_jobs) {
-        notes.push(Note::hint(format!(
-            "{jobs} jobs are waiting when the workers start"
-        )));
+        let mut text = format!("{jobs} jobs are waiting when the workers start");
+        // One statement has had a row for every job, and the age of the jobs is not the cause.
+        let has_batch = failure
+            .deployment
+            .row_counts
+            .values()
+            .any(|rows| *rows == jobs)
+            && failure.deployment.backlog_age() == 0;
+        if has_batch && failure.property.is_stated_as(ONLY_A_FAULT_REPEATS) {
+            text += "; if a worker claims several jobs at once, check that its lease lasts until the \
+                     last one is finished";
+        }
+        notes.push(Note::hint(text));
     }
     notes.extend(failure.wait_micros.map(|micros| {
         Note::hint(match micros {
