@@ -164,6 +164,34 @@ def test_a_note_says_that_the_budget_has_not_filled_a_batch(rowlock):
     assert "does not cover a full batch" in " ".join(result.report.split())
 
 
+def test_the_report_on_a_job_from_the_setup_shows_no_added_job(rowlock):
+    def worker(url):
+        release = "UPDATE job SET since = NULL WHERE since < now() - interval '30 seconds'"
+        claim = (
+            "UPDATE job SET since = now() WHERE id = "
+            "(SELECT id FROM job WHERE since IS NULL ORDER BY id LIMIT 1 FOR UPDATE) RETURNING id"
+        )
+        with psycopg.connect(url, autocommit=True) as connection:
+            while True:
+                connection.execute(release)
+                for job in connection.execute(claim).fetchall():
+                    time.sleep(40 if job[0] == 1001 else 1)
+                    report(f"job {job[0]} handled")
+                    connection.execute("DELETE FROM job WHERE id = %s", job)
+                time.sleep(5)
+
+    # The workers handle some added jobs before this one is released.
+    rowlock.setup(
+        "CREATE TABLE job (id int, since timestamptz);"
+        "INSERT INTO job VALUES (1001, now() + interval '5 minutes')"
+    )
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").process(worker, count=2)
+    rowlock.handled("job {n} handled")
+    result = rowlock.at_most_once("once", "job * handled").faults("none").assert_violated("once")
+    assert "1 row (1001)" in result.report
+    assert "(add job" not in result.report
+
+
 def test_listening_workers_find_several_jobs_at_once(rowlock):
     # The worker handles only the first of the jobs that this takes.
     claim = "UPDATE job SET taken = true WHERE NOT taken RETURNING id"

@@ -49,7 +49,7 @@ struct Jobs<'a> {
 ///
 /// If the property is a query or counts events, this also removes the writes to the rows of all
 /// other jobs from `log`, so that they cannot be mistaken for the cause. It does nothing if no job
-/// was added during the run.
+/// was added during the run, or if the violation repeats a job that existed before.
 pub(in crate::recorder) fn focus(
     input: &PropertyInput,
     trace: &Trace,
@@ -60,6 +60,9 @@ pub(in crate::recorder) fn focus(
         return Vec::new();
     }
     let jobs = Jobs::follow(log, trace, owners);
+    if matches!(input, PropertyInput::Steps(steps) if jobs.is_repetition_of_older_job(steps)) {
+        return Vec::new();
+    }
     let concerned = jobs.concerned(input, trace);
     let history = jobs.history(&concerned);
     let owners = jobs.owners;
@@ -88,6 +91,14 @@ pub(in crate::recorder) fn history_of_shared_rows(
         PropertyInput::Steps(steps) if steps.len() > 1 => steps,
         _ => return Vec::new(),
     };
+    let shared = shared_rows(log, reports).into_iter();
+    let job = 0;
+    let jobs = Jobs::follow(log, trace, shared.map(|chain| (chain, job)).collect());
+    jobs.history(&BTreeSet::from([job]))
+}
+
+/// Returns the rows that every process has written before its step in `reports`, as indexes of version chains.
+fn shared_rows(log: &Accesses<'_>, reports: &[usize]) -> Vec<usize> {
     let is_written_before = |chain: usize, report: usize| {
         let event = &log.events[report];
         is_report(event)
@@ -98,10 +109,17 @@ pub(in crate::recorder) fn history_of_shared_rows(
             })
     };
     let chains = BTreeSet::from_iter(log.writes.iter().map(|write| write.chain)).into_iter();
-    let shared = chains.filter(|chain| reports.iter().all(|at| is_written_before(*chain, *at)));
-    let job = 0;
-    let jobs = Jobs::follow(log, trace, shared.map(|chain| (chain, job)).collect());
-    jobs.history(&BTreeSet::from([job]))
+    chains
+        .filter(|chain| reports.iter().all(|at| is_written_before(*chain, *at)))
+        .collect()
+}
+
+/// Returns the numbers in the text that a step reports, such as 7 for `job 7 handled`.
+fn numbers_in(event: &Event) -> BTreeSet<Job> {
+    let effect = event.action().and_then(ClientAction::effect_text);
+    let text = effect.map_or("", |text| &**text);
+    let words = text.split(|c: char| !c.is_alphanumeric());
+    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 fn added_job(event: &Event) -> Option<Job> {
@@ -290,16 +308,39 @@ impl<'a> Jobs<'a> {
     /// last one whose rows it used. A worker can handle several jobs at once, so if the step
     /// reports an event that contains the number of one of its jobs, that job is returned instead.
     fn in_hand(&self, step: usize) -> Option<Job> {
+        let numbers = numbers_in(&self.log.events[step]);
+        let named = self.used_until(step).find(|job| numbers.contains(job));
+        named.or_else(|| self.used_until(step).next())
+    }
+
+    /// Returns the jobs that the process of `step` has worked on up to that step, the latest first.
+    fn used_until(&self, step: usize) -> impl Iterator<Item = Job> {
         let events = self.log.events;
-        let effect = events[step].action().and_then(ClientAction::effect_text);
-        let text = effect.map_or("", |text| &**text);
-        let words = text.split(|c: char| !c.is_alphanumeric());
-        let numbers = BTreeSet::from_iter(words.filter_map(|word| word.parse::<Job>().ok()));
-        let is_own = |at: usize| at <= step && process(&events[at]) == process(&events[step]);
-        let own = self.steps.iter().rev().filter(|(at, _)| is_own(*at));
-        let mut own = own.map(|(_, job)| *job);
-        let named = own.clone().find(|job| numbers.contains(job));
-        named.or_else(|| own.next())
+        let is_own = move |at: usize| at <= step && process(&events[at]) == process(&events[step]);
+        let own = self.steps.iter().rev().filter(move |(at, _)| is_own(*at));
+        own.map(|(_, job)| *job)
+    }
+
+    /// Returns whether `steps` repeat an event of a job that was not added during the run, such as a job
+    /// from the setup. That is assumed if the reporting processes have written the same row, but have
+    /// no added job in common, and the event names none.
+    fn is_repetition_of_older_job(&self, steps: &[usize]) -> bool {
+        let events = self.log.events;
+        let [first, _, ..] = *steps else {
+            return false;
+        };
+        let is_same =
+            |at: &usize| is_report(&events[*at]) && events[*at].action() == events[first].action();
+        let numbers = numbers_in(&events[first]);
+        let is_candidate = |job: &Job| {
+            numbers.contains(job)
+                || steps
+                    .iter()
+                    .all(|at| self.used_until(*at).any(|used| used == *job))
+        };
+        steps.iter().all(is_same)
+            && !shared_rows(self.log, steps).is_empty()
+            && !self.owners.values().any(is_candidate)
     }
 
     /// Returns the jobs that a violation concerns: those of the events that the property counted,
