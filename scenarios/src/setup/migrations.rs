@@ -12,8 +12,9 @@ const PROGRAM_EXTENSIONS: [&str; 13] = [
     "cjs", "cs", "exs", "go", "java", "js", "kt", "mjs", "php", "py", "rb", "rs", "ts",
 ];
 
-/// The comments with which dbmate, goose and sql-migrate begin the section that reverts a migration.
-const DOWN_MARKERS: [&str; 3] = ["-- migrate:down", "-- +goose down", "-- +migrate down"];
+/// The comments with which dbmate, goose and sql-migrate begin a section of a migration, without the
+/// word `up` or `down` at their end.
+const MARKER_PREFIXES: [&str; 3] = ["-- migrate:", "-- +goose ", "-- +migrate "];
 
 /// The advice for migrations that only their own tool can run, such as those of Alembic.
 const WITHOUT_SQL: &str = "use a dump of the migrated database, or run the migrations with \
@@ -43,24 +44,42 @@ pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBu
     Ok(files)
 }
 
-/// Returns a migration without the section that reverts it.
-pub(super) fn up_section(text: &str) -> &str {
-    let mut has_up_marker = false;
-    let lines = text.split_inclusive('\n').take_while(|line| {
-        let Some(comment) = line.trim_start().strip_prefix("--") else {
-            return true;
+/// Returns a migration without the section that reverts it, which may come first or last. The other
+/// lines keep their numbers, so that an error points at the right one.
+pub(super) fn up_section(text: &str) -> String {
+    // The down marker of node-pg-migrate could begin an ordinary comment, so it counts only in a
+    // file that has the up marker too.
+    let is_node_pg_migrate = text.lines().any(|line| is_comment(line, "up migration"));
+    let mut is_down = false;
+    let mut kept = String::new();
+    let mut skipped_lines = 0;
+    for line in text.split_inclusive('\n') {
+        let begins = |direction: &str| {
+            let has_marker = |prefix| starts_with(line, &format!("{prefix}{direction}"));
+            MARKER_PREFIXES.into_iter().any(has_marker)
+                || (is_node_pg_migrate && is_comment(line, &format!("{direction} migration")))
         };
-        let comment = comment.trim_start_matches(['-', ' ', '\t']);
-        let starts_with = |text: &str, marker: &str| {
-            let start = text.get(..marker.len());
-            start.is_some_and(|start| start.eq_ignore_ascii_case(marker))
-        };
-        // The markers of node-pg-migrate could begin an ordinary comment, so they count only as a pair.
-        has_up_marker |= starts_with(comment, "up migration");
-        let is_down = has_up_marker && starts_with(comment, "down migration");
-        !is_down && !DOWN_MARKERS.iter().any(|marker| starts_with(line, marker))
-    });
-    &text[..lines.map(str::len).sum::<usize>()]
+        is_down = begins("down") || (is_down && !begins("up"));
+        if is_down {
+            skipped_lines += 1;
+        } else {
+            kept += &"\n".repeat(std::mem::take(&mut skipped_lines));
+            kept += line;
+        }
+    }
+    kept
+}
+
+/// Returns whether `line` is a comment whose text begins with `words`, after any dashes and spaces.
+fn is_comment(line: &str, words: &str) -> bool {
+    let comment = line.trim_start().strip_prefix("--");
+    comment.is_some_and(|text| starts_with(text.trim_start_matches(['-', ' ', '\t']), words))
+}
+
+/// Returns whether `text` begins with `prefix`, in upper or lower case.
+fn starts_with(text: &str, prefix: &str) -> bool {
+    let start = text.get(..prefix.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
 
 /// The role of a file in a Flyway project. The order of the variants is the order of execution.
@@ -220,5 +239,17 @@ mod tests {
         assert_eq!(up_section(&both), up);
         let prose = "-- Down migrations are in another file.\nCREATE TABLE t ();";
         assert_eq!(up_section(prose), prose);
+    }
+
+    #[test]
+    fn an_up_section_keeps_its_line_numbers_after_a_down_section() {
+        for (down, up) in [
+            ("-- Down Migration", "-- Up Migration"),
+            ("-- +migrate Down", "-- +migrate Up"),
+        ] {
+            let up = format!("{up}\nCREATE TABLE t ();");
+            let both = format!("{down}\nDROP TABLE t;\n{up}");
+            assert_eq!(up_section(&both), format!("\n\n{up}"));
+        }
     }
 }
