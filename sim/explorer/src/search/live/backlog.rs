@@ -116,7 +116,8 @@ pub(super) type RowCounts = BTreeMap<u64, usize>;
 /// [many jobs](Backlog::Measurement).
 ///
 /// A count above [`JOBS`] is a batch only if it grows in the measurement.
-/// Batches of up to [`BATCH_JOBS`] are left out, because the other episodes have them.
+/// Batches of up to [`BATCH_JOBS`] are left out, because the other episodes have them. All sizes from
+/// [`BATCH_MAX`] upward are tested with the same backlog, so only the largest of them is returned.
 fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     let size = |(site, rows): (&u64, &usize)| {
         if *rows < JOBS {
@@ -128,7 +129,10 @@ fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
                 .filter(|more| more > rows || [*rows, *more] == [JOBS; 2])
         }
     };
-    first.iter().filter_map(size).collect()
+    let mut sizes = BTreeSet::from_iter(first.iter().filter_map(size));
+    let largest = sizes.split_off(&BATCH_MAX).pop_last();
+    sizes.extend(largest);
+    sizes
 }
 
 impl Plan {
@@ -158,12 +162,7 @@ impl SeriesRun<'_> {
         } else {
             None
         };
-        let sizes = batch_sizes(&first, &measured.unwrap_or_default());
-        for rows in BTreeSet::from_iter(
-            sizes
-                .iter()
-                .map(|rows| Backlog::Measurement.jobs().min(*rows)),
-        ) {
+        for rows in batch_sizes(&first, &measured.unwrap_or_default()) {
             let batch = Backlog::Batch(rows.min(BATCH_MAX));
             if self.run_backlog(batch, left(), sampler)?.is_none() {
                 break;
@@ -292,5 +291,6 @@ mod tests {
         assert_eq!(sizes(&[7, 90], &[40, 90]), [40]);
         // One statement schedules all jobs, and another claims some of them.
         assert_eq!(sizes(&[6, 6], &[101, 40]), [40, 101]);
+        assert_eq!(sizes(&[6, 6, 6], &[100, 101, 202]), [202]);
     }
 }
