@@ -273,11 +273,10 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
     };
     let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
     let mut claims = writes.clone().filter(|claim| {
-        !jobs(claim).is_empty()
-            && violation
-                .blame
-                .iter()
-                .all(|blame| blame.check.event == claim.event)
+        violation
+            .blame
+            .iter()
+            .all(|blame| blame.check.event == claim.event)
     });
     claims.find_map(|claim| {
         let is_holder = |sent: &Sent<'_>| sent.process.label == claim.process.label;
