@@ -131,6 +131,7 @@ def test_a_pass(tmp_path, fault, trait, note):
     assert "faults at only" not in report
     assert "it is unknown whether" not in report
     assert ("saw no sleep" in report) == (trait == "computes"), report
+    assert ("your deployment restarts it" in report) == (trait == "exits"), report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
     if fault == "shutdown":

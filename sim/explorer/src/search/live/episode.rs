@@ -206,6 +206,9 @@ pub(super) struct Tally {
     pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
     /// Whether a worker has got a serialization failure.
     pub(super) has_serialization_failure: bool,
+    /// Whether a worker has exited because of an error, and not because of a shutdown, and was
+    /// to be started again.
+    pub(super) relies_on_restart: bool,
     pub(super) statements: Statements,
     /// The names of the end conditions that were not satisfied at some time in an episode.
     pub(super) unmet: BTreeSet<String>,
@@ -1250,8 +1253,11 @@ impl<'a> Episode<'a> {
         self.tally.has_serialization_failure |=
             error.is_some_and(|e| e.class == ErrorClass::Serialization);
         let has_lost_session = error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
-        let has_failed =
-            matches!(choice, Choice::Crash(_)) || emitted(global, process, RESTART_EVENT).is_some();
+        let needs_restart = emitted(global, process, RESTART_EVENT).is_some();
+        let has_failed = matches!(choice, Choice::Crash(_)) || needs_restart;
+        self.tally.relies_on_restart |= needs_restart
+            && !self.plan.runs_once
+            && self.deployment.last_kind() != Some(FaultKind::Shutdown);
         let has_exited = global.effects.finished && self.deployment.producer.is_some();
         if global.was_silent_timer() {
             *self.waiting.silent_timers.entry(process).or_default() += 1;

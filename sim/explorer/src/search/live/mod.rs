@@ -331,6 +331,12 @@ impl<'a> SeriesRun<'a> {
             if series.is_sweep && self.run.global.has_contract() {
                 notes.extend(tally.unsignaled_handler_note());
             }
+            if tally.relies_on_restart {
+                notes.push(Note::assumption(
+                    "a worker exited after an error, such as a lost connection, and Rowlock started \
+                     it again; the result assumes that your deployment restarts it too",
+                ));
+            }
             notes.extend(self.run.pool_note());
             notes.extend(self.run.difference_notes());
             // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.
