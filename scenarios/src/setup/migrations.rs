@@ -50,6 +50,7 @@ pub(super) fn up_section(text: &str) -> String {
     // The down marker of node-pg-migrate could begin an ordinary comment, so it counts only in a
     // file that has the up marker too.
     let is_node_pg_migrate = text.lines().any(|line| is_comment(line, "up migration"));
+    let mut has_up_section = false;
     let mut is_down = false;
     let mut kept = String::new();
     let mut skipped_lines = 0;
@@ -59,7 +60,10 @@ pub(super) fn up_section(text: &str) -> String {
             MARKER_PREFIXES.into_iter().any(has_marker)
                 || (is_node_pg_migrate && is_comment(line, &format!("{direction} migration")))
         };
-        is_down = begins("down") || (is_down && !begins("up"));
+        // A later comment that looks like the up marker must not end the down section.
+        let begins_up = !has_up_section && begins("up");
+        has_up_section |= begins_up;
+        is_down = begins("down") || (is_down && !begins_up);
         if is_down {
             skipped_lines += 1;
         } else {
@@ -235,7 +239,8 @@ mod tests {
     #[test]
     fn a_down_section_of_node_pg_migrate_follows_an_up_section() {
         let up = "-- Up Migration\nCREATE TABLE t ();\n";
-        let both = format!("{up}---- Down Migration: remove t\nDROP TABLE t;");
+        let both =
+            format!("{up}---- Down Migration: remove t\n-- Up migration made it.\nDROP TABLE t;");
         assert_eq!(up_section(&both), up);
         let prose = "-- Down migrations are in another file.\nCREATE TABLE t ();";
         assert_eq!(up_section(prose), prose);
