@@ -214,7 +214,7 @@ export function assertHolds(options: Options): Promise<Result>;
 
 /**
  * Like `assertHolds`, but also accepts the verdict `no-violation`, which means that only some of the
- * runs were checked. It then writes the result's `claim` to standard error.
+ * runs were checked. It then writes the result's `report` to standard error.
  */
 export function assertNoViolation(options: Options): Promise<Result>;
 

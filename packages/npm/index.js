@@ -281,7 +281,7 @@ async function assertNoViolation({ options = [], ...others }) {
   const result = await check({ ...others, options: [options, "--expects=pass"].flat() });
   if (!result.passes) failToPass("no violation", result);
   // Some test runners hide what a test that passes has written to the `console`.
-  if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.claim}\n`);
+  if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.report}\n`);
   return result;
 }
 

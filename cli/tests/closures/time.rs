@@ -107,6 +107,19 @@ fn a_closure_enqueues_the_jobs_of_the_live_mode() {
     assert_eq!(outcome.verdict, Verdict::NoViolation);
 }
 
+#[test]
+#[ignore = "long"]
+fn a_partial_pass_shows_its_notes_although_the_harness_captures_the_output() {
+    let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+    test.args([
+        "a_closure_enqueues_the_jobs_of_the_live_mode",
+        "--include-ignored",
+    ]);
+    let output = test.env_remove("RUST_TEST_NOCAPTURE").output().unwrap();
+    let shown = String::from_utf8_lossy(&output.stderr);
+    assert!(shown.contains("\nnote: "), "{output:?}");
+}
+
 /// The token of this lease is its expiry, in whole seconds of the client's clock.
 #[test]
 #[ignore = "long"]

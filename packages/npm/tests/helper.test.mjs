@@ -3,6 +3,7 @@ import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { mock } from "node:test";
 import { RowlockError, assertHolds, assertNoViolation, assertViolated, check } from "../index.js";
 import { long, test } from "./support.cjs";
 
@@ -92,7 +93,9 @@ test("a worker that never exits passes, but does not hold", hasVirtualTime ? lon
     budget: 4000,
     seed: 2,
   };
-  const result = await assertNoViolation(worker);
+  const write = mock.method(process.stderr, "write", () => true);
+  const result = await assertNoViolation(worker).finally(() => write.mock.restore());
+  assert.match(write.mock.calls.at(-1).arguments[0], /\nscope: .*\nnote: /);
   assert.equal(result.verdict, "no-violation");
   assert.match(result.claim, /^no violation: .*\nfault +a job is handled/);
   assert.ok(result.live.jobs > 0);

@@ -287,7 +287,7 @@ def test_a_pass_is_not_called_holds(rowlock, request):
     assert result.verdict == "no-violation"
     assert result.report.startswith("no violation in ")
     assert "\ncrash  no violation" in result.claim
-    assert request.node.user_properties == [("rowlock_no_violation", result.claim)]
+    assert request.node.user_properties == [("rowlock_no_violation", result.report)]
     assert result.live["jobs"] >= 20
     with pytest.raises(AssertionError, match=r"found no-violation\n.*assert_no_violation"):
         rowlock.assert_holds()

@@ -546,11 +546,12 @@ impl Explorer {
             let advice = outcome.advice(self.scenario.first_label(), test_name().as_deref());
             panic!("{complaint}\n\n{outcome}\n{advice}");
         }
-        println!("{outcome}");
         if outcome.verdict == Verdict::NoViolation {
             let test = test_name().unwrap_or_else(|| "rowlock".to_owned());
             // The test harness would discard the text of `eprintln!`, because the test passes.
-            let _ = writeln!(std::io::stderr(), "{test}: {}", outcome.claim());
+            let _ = writeln!(std::io::stderr(), "{test}: {outcome}");
+        } else {
+            println!("{outcome}");
         }
         outcome
     }

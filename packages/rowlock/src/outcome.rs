@@ -143,7 +143,6 @@ pub struct Outcome {
     /// How many times a client was started. This is 0 on a real server, where it is not counted.
     pub program_runs: u64,
     report: String,
-    claim: String,
     /// Whether a real server has run the search.
     is_from_server: bool,
     /// Whether the simulator has found a counterexample, whose replies it can serve to a debugger.
@@ -161,11 +160,6 @@ impl fmt::Display for Outcome {
 }
 
 impl Outcome {
-    /// Returns the headline of the result, and its table of faults if it has one.
-    pub(crate) fn claim(&self) -> &str {
-        &self.claim
-    }
-
     /// Returns whether there is a counterexample, but no source line is known for either the stale
     /// read or the write that relied on it.
     pub(crate) fn lacks_lines(&self) -> bool {
@@ -262,7 +256,6 @@ impl Outcome {
             actor: text(&blame["act"]["session"])
                 .and_then(|session| session.split('/').next().map(str::to_owned)),
             schedule_file: text(&case["schedule_file"]),
-            claim: claim(case).replace(is_terminal_command, "\u{fffd}"),
             report: report.replace(is_terminal_command, "\u{fffd}"),
         })
     }
@@ -289,14 +282,10 @@ fn location(frame: &Value) -> Option<Location> {
     })
 }
 
-fn claim(case: &Value) -> String {
-    let parts = [&case["found"], &case["faults"]["text"]];
-    Vec::from_iter(parts.into_iter().filter_map(text)).join("\n")
-}
-
 /// Describes a case that has no counterexample.
 fn summary(case: &Value) -> String {
-    let found = claim(case);
+    let parts = [&case["found"], &case["faults"]["text"]];
+    let found = Vec::from_iter(parts.into_iter().filter_map(text)).join("\n");
     let detail = text(&case["detail"]).filter(|detail| !found.contains(detail));
     let states = &case["counts"]["states"];
     let runs = case["program_runs"]

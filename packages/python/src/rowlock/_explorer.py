@@ -72,7 +72,7 @@ class Explorer:
         self._confirms = False
         self._hooks: list[Callable[[], object]] = []
         # pytest hides the output of a test that passes, so the fixture shows such a pass itself.
-        self._announce_partial_pass: Callable[[str], object] = lambda claim: None
+        self._announce_partial_pass: Callable[[str], object] = lambda report: None
         self._announce_notice: Callable[[str], object] = lambda text: None
 
     def setup(self, sql: str | os.PathLike[str]) -> Explorer:
@@ -471,7 +471,7 @@ class Explorer:
         if not result:
             raise _unexpected("no violation", result)
         if result.verdict == "no-violation":
-            self._announce_partial_pass(result.claim)
+            self._announce_partial_pass(result.report)
         print(result)
         return result
 

@@ -76,7 +76,7 @@ def rowlock(request: pytest.FixtureRequest) -> Explorer:
     config = request.config
     explorer = Explorer(request.node.name, config.rootpath)
     properties = request.node.user_properties
-    explorer._announce_partial_pass = lambda claim: properties.append((_PARTIAL_PASS, claim))
+    explorer._announce_partial_pass = lambda report: properties.append((_PARTIAL_PASS, report))
     explorer._announce_notice = lambda text: properties.append((_NOTICE, text))
     for path in config.getoption("rowlock_baseline") or ():
         explorer.baseline(config.invocation_params.dir / path)
