@@ -10,6 +10,10 @@
 //! finishes sooner, and with more its rival is too busy to take over. The numbers of rows in the
 //! workers' statements reveal the size of a batch.
 //!
+//! A worker that claims its jobs one by one can likewise take more of them than it has free handlers, so
+//! that a lease runs while its job waits in memory. Such workers get a backlog of exactly their *capacity*,
+//! which is the number of jobs that they take together before they finish one.
+//!
 //! A job that is never handled is no violation here. A queue may discard old jobs by design, or those
 //! that were added before its consumer subscribed.
 
@@ -24,7 +28,7 @@ use rowlock_model::work::{self, Allowance};
 
 use super::episode::Episode;
 use super::places::Places;
-use super::plan::{HOUR, Plan, RACE_GATHERING, Sampler, max_delay};
+use super::plan::{HOUR, Plan, RACE_GATHERING, SHORT_SETTLING, Sampler, max_delay};
 use super::story::duration;
 use super::sweep::BATCH_JOBS;
 use super::{Halt, SeriesRun};
@@ -34,30 +38,33 @@ use crate::state::global::PathAbort;
 /// them before the second has sent its first claim.
 const JOBS: usize = 6;
 
-/// The number of jobs in the largest batch that is tested.
+/// The number of jobs in the largest batch or capacity that is tested.
 const BATCH_MAX: usize = 100;
 
-/// The measurement and the batches may use the steps that the check has left, divided by this number.
+/// The numbers of jobs in the [measurements](Backlog::Measurement). Adding a job costs steps, so the larger
+/// measurement is made only if the smaller one had too few jobs.
+const MEASURED_JOBS: [usize; 2] = [24, BATCH_MAX + 1];
+
+/// The backlogs after the first may use the steps that the check has left, divided by this number.
 const BUDGET_DIVISOR: u64 = 10;
 
 /// The backlogs on which the workers are tested, in this order.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Backlog {
     /// A few jobs, which show how the workers treat old jobs.
     First,
-    /// More jobs than the largest batch that is tested. They only measure the size of a batch, so the
+    /// This many jobs, which only measure the size of a batch and the capacity of the workers. The
     /// episode ends as soon as one job has been handled.
-    Measurement,
-    /// Exactly one batch, which has this many jobs.
-    Batch(usize),
+    Measurement(usize),
+    /// This many jobs, which are exactly one batch, or the capacity of the workers.
+    Exact(usize),
 }
 
 impl Backlog {
     fn jobs(self) -> usize {
         match self {
             Backlog::First => JOBS,
-            Backlog::Measurement => BATCH_MAX + 1,
-            Backlog::Batch(jobs) => jobs,
+            Backlog::Measurement(jobs) | Backlog::Exact(jobs) => jobs,
         }
     }
 }
@@ -97,20 +104,68 @@ fn gap(halt: &Halt, backlog: Backlog) -> Option<String> {
 ///
 /// The lease may have expired unnoticed, as it does if a periodic task releases jobs and was not yet due.
 fn batch_note(rows: usize, micros: i64) -> Note {
-    let jobs = rows.min(BATCH_MAX);
-    let more = if rows > jobs { "more than " } else { "" };
+    let (size, test) = describe_test(rows, micros);
     Note::coverage(format!(
-        "one statement of a worker reads or changes {more}{jobs} rows, which may be a batch of jobs; \
-         the workers needed {} for {jobs} waiting jobs, which Rowlock tried only at their start and \
-         without a fault; if a batch has a lease, check that the lease outlasts the whole batch and \
-         any pause that you want to tolerate",
-        duration(micros)
+        "one statement of a worker reads or changes {size} rows, which may be a batch of jobs; \
+         {test}; if a batch has a lease, check that the lease outlasts the whole batch and any \
+         pause that you want to tolerate"
     ))
+}
+
+/// Like [`batch_note`], for workers that have this `capacity`.
+fn capacity_note(capacity: usize, micros: i64) -> Note {
+    let (size, test) = describe_test(capacity, micros);
+    Note::coverage(format!(
+        "the workers change the rows of {size} jobs before they finish one; {test}; if a claimed job can wait \
+         for a free handler, check that its lease covers that wait"
+    ))
+}
+
+/// Returns `size` as text, such as `more than 100`, and a clause that describes the test of that many
+/// jobs, which has taken `micros` microseconds.
+fn describe_test(size: usize, micros: i64) -> (String, String) {
+    let jobs = size.min(BATCH_MAX);
+    let more = if size > jobs { "more than " } else { "" };
+    let test = format!(
+        "the workers needed {} for {jobs} waiting jobs, which Rowlock tried only at their start \
+         and without a fault",
+        duration(micros)
+    );
+    (format!("{more}{jobs}"), test)
 }
 
 /// The largest number of rows that each statement has returned or changed. The key is the
 /// [digest](super::places::site) of the statement.
-pub(super) type RowCounts = BTreeMap<u64, usize>;
+type RowCounts = BTreeMap<u64, usize>;
+
+/// What an episode with a backlog has shown about the workers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BacklogFacts {
+    workers: usize,
+    row_counts: RowCounts,
+    /// The number of jobs that the workers had [taken](super::claims::Claims::taken) when the first job was handled.
+    taken_jobs: Option<usize>,
+    /// The period from the start of the workers until the last handled job, in microseconds.
+    period: Range<i64>,
+}
+
+impl BacklogFacts {
+    /// Records that a job is handled at the time `now`, when the workers have taken `taken_jobs` jobs.
+    pub(super) fn note_handled_job(&mut self, taken_jobs: usize, now: i64) {
+        self.taken_jobs.get_or_insert(taken_jobs);
+        self.period.end = now;
+    }
+
+    /// Returns whether the workers have taken this many `jobs` before they finished one.
+    pub(super) fn has_taken(&self, jobs: usize) -> bool {
+        self.taken_jobs == Some(jobs)
+    }
+
+    /// Returns how long the workers have needed for the jobs, in microseconds.
+    fn micros(&self) -> i64 {
+        self.period.end - self.period.start
+    }
+}
 
 /// Returns the sizes that a batch may have, from the row counts with the `first` backlog and those `measured` with
 /// [many jobs](Backlog::Measurement).
@@ -135,6 +190,44 @@ fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     sizes
 }
 
+/// Runs the backlogs that the facts about the `first` call for, and returns the notes on those that have
+/// passed. `run` is [`SeriesRun::run_backlog`].
+fn test_further_backlogs(
+    first: &BacklogFacts,
+    run: &mut dyn FnMut(Backlog) -> Result<Option<BacklogFacts>, Halt>,
+) -> Result<Vec<Note>, Halt> {
+    let mut measured = first.clone();
+    let mut jobs = JOBS;
+    for more_jobs in MEASURED_JOBS {
+        let has_too_few_jobs =
+            measured.row_counts.values().any(|rows| *rows >= jobs) || measured.has_taken(jobs);
+        if !has_too_few_jobs {
+            break;
+        }
+        let Some(facts) = run(Backlog::Measurement(more_jobs))? else {
+            return Ok(Vec::new());
+        };
+        measured = facts;
+        jobs = more_jobs;
+    }
+    let batches = batch_sizes(&first.row_counts, &measured.row_counts);
+    // If each worker takes only one job or one batch, the other episodes already keep it busy.
+    let covered_jobs = first.workers * batches.last().copied().unwrap_or(1);
+    let capacity = measured.taken_jobs.filter(|jobs| *jobs > covered_jobs);
+    let mut notes = Vec::new();
+    for size in batches.iter().copied().chain(capacity) {
+        let Some(facts) = run(Backlog::Exact(size.min(BATCH_MAX)))? else {
+            break;
+        };
+        notes.push(if batches.contains(&size) {
+            batch_note(size, facts.micros())
+        } else {
+            capacity_note(size, facts.micros())
+        });
+    }
+    Ok(notes)
+}
+
 impl Plan {
     /// Returns the number of jobs in the backlog, or 0 if the episode has none.
     pub(super) fn backlog_jobs(&self) -> usize {
@@ -148,46 +241,48 @@ impl SeriesRun<'_> {
     /// # Errors
     /// Returns the failure of an episode with a backlog, or the reason why the check cannot go on.
     pub(super) fn test_backlog(&mut self, steps: u64, sampler: &mut Sampler) -> Result<(), Halt> {
-        let Some(first) = self.run_backlog(Backlog::First, steps, sampler)? else {
+        let Some(first) = self.run_backlog(Backlog::First, steps, SHORT_SETTLING, sampler)? else {
             return Ok(());
         };
-        // A batch can outlast a lease only if its jobs take time.
+        // Jobs can outlast a lease only if they take time.
         if !self.tally.places.has_lead_ins() {
             return Ok(());
         }
         let end = work::spent().saturating_add(steps.max(work::left() / BUDGET_DIVISOR));
-        let left = || end.saturating_sub(work::spent());
-        let measured = if first.values().any(|rows| *rows >= JOBS) {
-            self.run_backlog(Backlog::Measurement, left(), sampler)?
-        } else {
-            None
+        // A rival that has taken over one of the last jobs reports the job only when its handler ends.
+        // A handler takes no longer than the whole first backlog did, but late timers can double that time.
+        let settling = SHORT_SETTLING.max(2 * first.micros());
+        let mut run = |backlog| {
+            self.run_backlog(
+                backlog,
+                end.saturating_sub(work::spent()),
+                settling,
+                sampler,
+            )
         };
-        for rows in batch_sizes(&first, &measured.unwrap_or_default()) {
-            let batch = Backlog::Batch(rows.min(BATCH_MAX));
-            if self.run_backlog(batch, left(), sampler)?.is_none() {
-                break;
-            }
-            let Range { start, end } = self.deployment.backlog_period;
-            self.tally.backlog_gaps.push(batch_note(rows, end - start));
-        }
+        let notes = test_further_backlogs(&first, &mut run)?;
+        self.tally.backlog_gaps.extend(notes);
         Ok(())
     }
 
     /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
-    /// steps. Returns the row counts of the statements that do not only occur at startup. If the episode cannot be judged,
-    /// it returns `None`, and leaves a note with the reason.
+    /// steps. The workers keep running for `settling` microseconds after the last job. The row counts in
+    /// the result omit the statements that occur only at startup. If the episode cannot be judged,
+    /// this returns `None`, and leaves a note with the reason.
     fn run_backlog(
         &mut self,
         backlog: Backlog,
         steps: u64,
+        settling: i64,
         sampler: &mut Sampler,
-    ) -> Result<Option<RowCounts>, Halt> {
+    ) -> Result<Option<BacklogFacts>, Halt> {
         // A user who rules out long pauses of a worker has not ruled out a long queue.
         let age = max_delay(&self.run.bounds).max(HOUR);
         let plan = Plan {
             backlog_age: Some(age),
-            ends_after_one_job: backlog == Backlog::Measurement,
+            ends_after_one_job: matches!(backlog, Backlog::Measurement(_)),
             gathering: RACE_GATHERING,
+            settling,
             ..Plan::orderly(sampler, backlog.jobs(), None)
         };
         let counts_before = self.tally.counts.clone();
@@ -215,7 +310,7 @@ impl SeriesRun<'_> {
         if let Some(reason) = gap {
             let age = duration(age);
             let subject = if backlog != Backlog::First {
-                "a full batch of jobs"
+                "a full batch of jobs, or enough jobs to keep every handler busy"
             } else if self.tally.places.has_lead_ins() {
                 &format!("a full batch, or any jobs that are {age} old when the workers start")
             } else {
@@ -227,9 +322,11 @@ impl SeriesRun<'_> {
         }
         result?;
         let places = self.profile.places.get().map_or(&[][..], Places::all);
-        let mut counts = std::mem::take(&mut self.deployment.row_counts);
-        counts.retain(|site, _| places.iter().any(|place| place.site == *site));
-        Ok(Some(counts))
+        let mut facts = std::mem::take(&mut self.deployment.backlog);
+        facts
+            .row_counts
+            .retain(|site, _| places.iter().any(|place| place.site == *site));
+        Ok(Some(facts))
     }
 }
 
@@ -244,7 +341,7 @@ impl Episode<'_> {
         let Some(response) = &self.global.effects.response else {
             return;
         };
-        let largest = self.deployment.row_counts.entry(site).or_default();
+        let largest = self.deployment.backlog.row_counts.entry(site).or_default();
         for result in response.replies() {
             *largest = result
                 .rows
@@ -266,7 +363,8 @@ impl Episode<'_> {
             self.apply(Choice::Advance(age))?;
         }
         self.deployment.starts = std::mem::take(&mut self.withheld_starts);
-        self.deployment.backlog_period = self.now()..self.now();
+        self.deployment.backlog.workers = self.workers().count();
+        self.deployment.backlog.period = self.now()..self.now();
         self.waiting.note_disturbance(self.now());
         Ok(true)
     }
@@ -292,5 +390,37 @@ mod tests {
         // One statement schedules all jobs, and another claims some of them.
         assert_eq!(sizes(&[6, 6], &[101, 40]), [40, 101]);
         assert_eq!(sizes(&[6, 6, 6], &[100, 101, 202]), [202]);
+    }
+
+    /// Returns the backlogs after the first, for two workers that claim `batch` jobs in one statement, and
+    /// that together take `capacity` jobs at once.
+    fn further_backlogs(batch: usize, capacity: usize) -> Vec<Backlog> {
+        let facts = |backlog: Backlog| BacklogFacts {
+            workers: 2,
+            row_counts: RowCounts::from([(0, batch.min(backlog.jobs()))]),
+            taken_jobs: Some(capacity.min(backlog.jobs())),
+            period: 0..0,
+        };
+        let mut backlogs = Vec::new();
+        let result = test_further_backlogs(&facts(Backlog::First), &mut |backlog| {
+            backlogs.push(backlog);
+            Ok(Some(facts(backlog)))
+        });
+        assert!(result.is_ok());
+        backlogs
+    }
+
+    #[test]
+    fn a_backlog_has_exactly_one_batch_or_the_capacity_of_the_workers() {
+        use Backlog::Exact;
+        let [short, long] = MEASURED_JOBS.map(Backlog::Measurement);
+        assert_eq!(further_backlogs(1, 2), []);
+        assert_eq!(further_backlogs(1, 4), [Exact(4)]);
+        assert_eq!(further_backlogs(1, 22), [short, Exact(22)]);
+        assert_eq!(further_backlogs(1, 24), [short, long, Exact(24)]);
+        assert_eq!(further_backlogs(1, 1_000), [short, long, Exact(100)]);
+        assert_eq!(further_backlogs(3, 6), [short, Exact(3)]);
+        assert_eq!(further_backlogs(3, 18), [short, Exact(3), Exact(18)]);
+        assert_eq!(further_backlogs(40, 80), [short, long, Exact(40)]);
     }
 }

@@ -1,11 +1,11 @@
-//! Finds the jobs that a worker leaves claimed when it shuts down.
+//! Finds the jobs that the workers have taken, and those that a worker leaves claimed when it shuts down.
 //!
 //! Rowlock does not know the schema of a queue, so it follows the rows that the producer has inserted.
 //! A job is *still claimed* if it is unfinished, the worker was the last to write its row, and the
 //! worker has not handed the job back. A further write hands a job back if it follows `SIGTERM`, or if it
 //! restores a column that the claim has changed, as `state = 'queued'` does before a retry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Row;
@@ -60,6 +60,8 @@ pub(super) struct Claims {
     /// The writes of each connection's open transaction, each as a table, an old row and a new row.
     uncommitted: BTreeMap<usize, Vec<Write>>,
     pub(super) left: Option<LeftJob>,
+    /// The numbers of the jobs of which a worker has changed or deleted a row.
+    pub(super) taken: BTreeSet<u32>,
 }
 
 type Write = (u32, Option<Row>, Option<Row>);
@@ -104,6 +106,9 @@ impl Claims {
             return;
         };
         let mut row = self.rows.remove(at);
+        if !matches!(writer, Writer::Producer(_)) {
+            self.taken.insert(row.job);
+        }
         if let Some(left_at) = row.left_at.take()
             && let Some(worker) = row.holder.take()
         {

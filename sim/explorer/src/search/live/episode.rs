@@ -4,9 +4,9 @@
 //! The module `waiting` decides what happens while no step is enabled.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_engine::trace::TraceLevel;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::fault::{FaultKind, FaultTable, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::live::{FaultCount, LiveCounts};
@@ -15,7 +15,7 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, ErrorClass, Property, Value, work};
 
-use super::backlog::RowCounts;
+use super::backlog::BacklogFacts;
 use super::claims::Claims;
 use super::disruption::{Outage, Shutdown};
 use super::doubts::Doubts;
@@ -150,10 +150,7 @@ pub(super) struct Deployment {
     events: BTreeMap<Arc<str>, u32>,
     /// The events that have reported a job as handled, if the contract of a job queue is checked.
     handled_events: BTreeSet<Arc<str>>,
-    /// The row counts of the workers' statements in an episode with a [backlog](super::backlog).
-    pub(super) row_counts: RowCounts,
-    /// In an episode with a backlog, the period from the start of the workers until the last handled job, in microseconds.
-    pub(super) backlog_period: Range<i64>,
+    pub(super) backlog: BacklogFacts,
     /// For each connection, the digest that identifies the text of the last statement that it has executed.
     last_sites: BTreeMap<usize, Option<u64>>,
     pub(super) injected_faults: Vec<InjectedFault>,
@@ -354,6 +351,8 @@ impl<'a> Episode<'a> {
         let mut withheld_starts = BTreeMap::new();
         if plan.backlog_age.is_some() {
             withheld_starts.append(&mut deployment.starts);
+            // The written rows show which jobs the workers have taken.
+            global.config.trace_level = TraceLevel::Rows;
         }
         // A job takes time to reach its acknowledgment. `record_injection` corrects this estimate.
         let fault_time = now + SETTLING * i64::from(plan.has_late_start());
@@ -1107,7 +1106,13 @@ impl<'a> Episode<'a> {
                     self.claims.note_event(line);
                     if self.global.has_contract() {
                         self.deployment.handled_events.insert(Arc::clone(line));
-                        self.deployment.backlog_period.end = self.now();
+                        if self.plan.backlog_age.is_some() {
+                            let now = self.now();
+                            let backlog = &mut self.deployment.backlog;
+                            backlog.note_handled_job(self.claims.taken.len(), now);
+                            // A backlog can have more events than usually extend an episode.
+                            self.waiting.settle_anew(now);
+                        }
                     }
                 }
             }

@@ -11,7 +11,7 @@
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
 //! * `disruption` carries out an outage or a shutdown. `claims` finds the jobs that a shutdown leaves
 //!   claimed, `doubts` the workers that may not have recovered, and `solo` tests each of those alone.
-//! * `backlog` lets jobs age before the workers start, and adds enough of them to fill a batch.
+//! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
 //! * `evidence` and `statements` decide which events and commits show that jobs are handled.
 //! * `submission` decides what follows if the process that adds the jobs fails.
 //! * `profile` passes the places from the first series to the later ones.

@@ -235,16 +235,13 @@ pub(super) fn tell(
     });
     if let Some(jobs @ 2..) = failure.deployment.plans.first().map(Plan::backlog_jobs) {
         let mut text = format!("{jobs} jobs are waiting when the workers start");
-        // One statement has had a row for every job, and the age of the jobs is not the cause.
-        let has_batch = failure
-            .deployment
-            .row_counts
-            .values()
-            .any(|rows| *rows == jobs)
-            && failure.deployment.backlog_age() == 0;
-        if has_batch && failure.property.is_stated_as(ONLY_A_FAULT_REPEATS) {
-            text += "; if a worker claims several jobs at once, check that its lease lasts until the \
-                     last one is finished";
+        let is_age_irrelevant = failure.deployment.backlog_age() == 0;
+        if is_age_irrelevant
+            && failure.deployment.backlog.has_taken(jobs)
+            && failure.property.is_stated_as(ONLY_A_FAULT_REPEATS)
+        {
+            text += "; if a worker claims more jobs than it can start at once, check that their \
+                     leases last until the last job is finished";
         }
         notes.push(Note::hint(text));
     }

@@ -196,7 +196,8 @@ impl Waiting {
         self.settle_anew(now);
     }
 
-    fn settle_anew(&mut self, now: i64) {
+    /// Restarts the time for which the workers keep running before the episode ends.
+    pub(super) fn settle_anew(&mut self, now: i64) {
         self.settling_since = now;
         self.settling_from = None;
     }
