@@ -203,7 +203,13 @@ def test_a_fix_warns_of_the_other_callers_of_a_helper(tmp_path, call, autocommit
     options = ["--at-end=SELECT n FROM counter WHERE n < 2", "--fixes=auto"]
     report = rowlock_run(tmp_path, options, sys.executable, "program.py").stdout
     assert "fix: add FOR UPDATE" in report
-    assert re.findall(r"If `(\w+)` is also called outside transactions", report) == helpers
+    warning = re.compile(r"If `(\w+)` is also called outside transactions")
+    assert warning.findall(report) == helpers
+    # A replay checks no fix, so it gives advice instead.
+    saved = re.search(r"ROWLOCK_REPLAY='?([^' ]+)", report)[1]
+    replay = rowlock_run(tmp_path, options, sys.executable, "program.py", ROWLOCK_REPLAY=saved)
+    assert "advice: keep the checked rows" in replay.stdout
+    assert warning.findall(replay.stdout) == helpers
 
 
 @pytest.mark.long

@@ -257,7 +257,6 @@ impl<'a> Deriver<'a> {
             action,
             begins: false,
             encloses: false,
-            helper: None,
             may_deadlock_on_gaps: false,
         }
     }
@@ -281,14 +280,16 @@ impl<'a> Deriver<'a> {
         // request after another.
         let has_clear_end =
             !check.is_in_loop && !check.process.is_single_server() && self.case.bounds.cancels == 0;
-        (has_clear_end || !(begins || encloses)).then(|| Edit {
+        let helper = history
+            .helper(check, act)
+            .filter(|_| action == Action::Lock);
+        let mut edit = Edit {
             begins,
             encloses,
-            helper: history
-                .helper(check, act)
-                .filter(|_| action == Action::Lock),
             ..self.edit(check, action)
-        })
+        };
+        edit.sender.helper = helper;
+        (has_clear_end || !(begins || encloses)).then_some(edit)
     }
 
     fn lock_check(&self, span: Span<'a>) -> Option<(Change, Edit)> {

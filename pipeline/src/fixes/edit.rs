@@ -31,8 +31,6 @@ pub(super) struct Edit {
     pub(super) begins: bool,
     /// See [`Rewrite::encloses`].
     pub(super) encloses: bool,
-    /// See [`ChangedStatement::helper`].
-    pub(super) helper: Option<String>,
     /// Whether the edit makes InnoDB lock gaps between index entries, on which two transactions
     /// can deadlock even if they work on different values.
     pub(super) may_deadlock_on_gaps: bool,
@@ -182,7 +180,6 @@ impl Candidate {
                 after: rewrite.after.map(str::to_owned),
                 adds_transaction: edit.begins || edit.encloses,
                 joins_transactions: edit.encloses,
-                helper: edit.helper.clone(),
             })
         };
         self.edits.iter().filter_map(describe).collect()

@@ -293,6 +293,7 @@ impl<'a> History<'a> {
             orm: orm.filter(|orm| may_have_built(*orm, &sent.statement)),
             verb: sent.statement.verb(),
             sql: sent.site.sql.to_string(),
+            helper: None,
         }
     }
 }

@@ -99,21 +99,24 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         Need::KeepOtherRows
     };
     // Unlike a checked fix, advice can be followed inside a stored function.
-    let sender = |sent, blamed: &BlamedStatement| {
+    let sender = |sent, blamed: &BlamedStatement, helper| {
         let mut sender = history.sender(sent);
         if is_in_routine(history.violation, blamed) {
             sender.locations = Vec::from_iter(blamed.place.iter().map(ToString::to_string));
             sender.verb = blamed.verb;
             sender.step = None;
             sender.orm = None;
+        } else {
+            sender.helper = helper;
         }
         sender
     };
+    let helper = history.helper(check, act).filter(|_| need.locks_rows());
     Some(Unchecked {
         need,
         table,
-        check: sender(check, &blame.check),
-        act: sender(act, &blame.act),
+        check: sender(check, &blame.check, helper),
+        act: sender(act, &blame.act, None),
     })
 }
 

@@ -319,6 +319,13 @@ pub enum Need {
     Migration(MigrationNeed),
 }
 
+impl Need {
+    /// Returns whether the advice suggests locking the rows that the check reads.
+    pub fn locks_rows(self) -> bool {
+        matches!(self, Need::KeepRows | Need::KeepOtherRows)
+    }
+}
+
 /// The kinds of [`Unchecked`] advice for a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -383,6 +390,11 @@ pub struct Sender {
     pub verb: Verb,
     /// The statement's text, as written in a scenario file or sent by a program.
     pub sql: String,
+    /// The name of the function that sends the query, if the fix or the advice is to lock its rows,
+    /// and that function returns before the write. Such a helper may have other callers that run
+    /// outside a transaction, so the report suggests a separate locking query.
+    #[serde(rename = "getter", skip_serializing_if = "Option::is_none")]
+    pub helper: Option<String>,
 }
 
 /// A statement that a [`Fix`] changes.
@@ -410,11 +422,6 @@ pub struct ChangedStatement {
     /// code itself begins and commits later.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub joins_transactions: bool,
-    /// The name of the function that sends the query, if the fix adds a locking clause, and that
-    /// function returns before the write. Such a helper may have other callers that run outside a
-    /// transaction, so the report suggests a separate locking query.
-    #[serde(rename = "getter", skip_serializing_if = "Option::is_none")]
-    pub helper: Option<String>,
 }
 
 /// The description of a [`Fix`] or of [`Unchecked`] advice.

@@ -17,6 +17,15 @@ const RANGE_LOCK_WARNING: &str = "This locks a range of the index, which also co
     values (a gap lock). Even transactions on different values can deadlock, and must be retried.";
 
 impl Sender {
+    /// Returns the warning about the other callers of the [helper](Self::helper), if this sender has one.
+    fn helper_warning(&self) -> Option<String> {
+        let name = self.helper.as_ref()?;
+        Some(format!(
+            "If `{name}` is also called outside transactions, leave it as it is, and repeat its \
+             check with a locking query inside the transaction."
+        ))
+    }
+
     pub(super) fn name(&self) -> String {
         let noun = match self.verb {
             Verb::Select => "query",
@@ -172,13 +181,8 @@ impl Fix {
                  made there too."
             ));
         }
-        let helper = self.statements.iter().find_map(|s| s.helper.as_ref());
-        details.extend(helper.map(|name| {
-            format!(
-                "If `{name}` is also called outside transactions, leave it as it is, and repeat its \
-                 check with a locking query inside the transaction."
-            )
-        }));
+        let mut statements = self.statements.iter();
+        details.extend(statements.find_map(|s| s.sender.helper_warning()));
         Advice {
             is_fix: self.new_errors.is_empty(),
             is_checked: true,
@@ -326,8 +330,9 @@ impl Unchecked {
             Need::Migration(need) => migration::need(need, self, &table),
         };
         let mut details = Vec::from_iter(hint);
-        if matches!(self.need, Need::KeepRows | Need::KeepOtherRows) {
+        if self.need.locks_rows() {
             details.extend(self.check.orm.map(spelling::locked_rows));
+            details.extend(self.check.helper_warning());
         }
         Advice {
             is_fix: false,
@@ -391,6 +396,7 @@ mod tests {
                 orm,
                 verb: Verb::Select,
                 sql: "SELECT * FROM booking".to_owned(),
+                helper: None,
             };
             let unchecked = Unchecked {
                 need,

@@ -483,7 +483,6 @@ impl<'a> Migration<'a> {
             begins: matches!(action, Action::Surround(_, Some("COMMIT"))),
             action,
             encloses: false,
-            helper: None,
             may_deadlock_on_gaps: false,
         };
         let edits = vec![edit];
