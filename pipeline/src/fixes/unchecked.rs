@@ -248,9 +248,8 @@ fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
 }
 
 /// Like [`expired_lease`], if no stored deadline shows the end of the lease, as when a maintenance task
-/// has released the job. Among the statements on which the violation depends, two processes claim one job
-/// at different times, another write lies between, and the first process writes again only after the
-/// second claim.
+/// has released the job. Among the steps on which the violation depends, one job is claimed at two
+/// different times, another write lies between, and the first handler is still at work at the second claim.
 fn released_job(history: &History<'_>) -> Option<Unchecked> {
     let violation = history.violation;
     let is_failure = |event: &Event| {
@@ -275,6 +274,11 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
         _ => Vec::new(),
     };
     let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
+    let effects_after = |step: usize| {
+        let later = violation.relevant_events.iter().filter(|at| **at > step);
+        let actions = later.filter_map(|at| violation.schedule.events[*at].action());
+        actions.filter(|action| action.is_effect()).count()
+    };
     let mut claims = writes.clone().filter(|claim| {
         violation
             .blame
@@ -283,13 +287,20 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
     });
     claims.find_map(|claim| {
         let is_holder = |sent: &Sent<'_>| sent.process.label == claim.process.label;
-        let late = writes
+        let next_write = writes
             .clone()
-            .find(|sent| sent.event > claim.event && is_holder(sent))?;
+            .find(|sent| sent.event > claim.event && is_holder(sent))
+            .filter(|sent| sent.site != claim.site);
+        // A worker with several handlers can itself release the job and claim it again. Only the
+        // events of the two handlers then show that they have overlapped.
+        let overlaps = |other: &Sent<'_>| {
+            (!is_holder(other) && next_write.is_some_and(|write| write.event > other.event))
+                || effects_after(other.event) > 1
+        };
         let claimed = jobs(claim);
         let takeover = history.alike(claim).find(|other| {
-            (claim.event..late.event).contains(&other.event)
-                && !is_holder(other)
+            other.event > claim.event
+                && overlaps(other)
                 && jobs(other).iter().any(|job| claimed.contains(job))
         })?;
         // A release that needs no time to pass is a bug of its own, and not the end of a lease.
@@ -308,7 +319,7 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
                 !part.writes().is_empty() && pattern(&part) != pattern(&claim.statement)
             })
         });
-        (is_released && late.site != claim.site).then(|| Unchecked {
+        is_released.then(|| Unchecked {
             need: lease_need(history),
             table: claim.statement.table().map(|table| table.name),
             check: history.sender(claim),
