@@ -6,6 +6,7 @@ import itertools
 import re
 import select
 import sys
+import threading
 import time
 
 import psycopg
@@ -157,6 +158,67 @@ def test_the_sleeps_of_a_batch_are_not_prolonged(rowlock, size, seconds, sleeps)
     took = re.search(rf"the workers needed ([\d.]+) s for {size} waiting jobs", text)
     # The time is rounded, and includes the start of the workers.
     assert 0 <= float(took[1]) - size * seconds <= 2
+
+
+def pooled_queue(rowlock, claims_early, seconds=20, lease=30, poll=5):
+    """Returns the check of a worker with four handlers, whose jobs take `seconds` each.
+
+    `lease` and `poll` are in seconds too. With `claims_early`, the worker claims a job before it
+    waits for a free handler.
+    """
+
+    def worker(url):
+        release = f"UPDATE job SET since = NULL WHERE since < now() - interval '{lease} seconds'"
+        claim = (
+            "UPDATE job SET since = now() WHERE id = (SELECT id FROM job "
+            "WHERE since IS NULL ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id"
+        )
+        free = threading.Semaphore(4)
+
+        def handle(job):
+            # The lateness of several timers adds up.
+            time.sleep(seconds - 1)
+            time.sleep(1)
+            report(f"job {job} handled")
+            connection.execute("DELETE FROM job WHERE id = %s", [job])
+            free.release()
+
+        with psycopg.connect(url, autocommit=True) as connection:
+            while True:
+                if not claims_early:
+                    free.acquire()
+                    free.release()
+                connection.execute(release)
+                if job := connection.execute(claim).fetchone():
+                    free.acquire()
+                    threading.Thread(target=handle, args=job).start()
+                else:
+                    time.sleep(poll)
+
+    rowlock.setup("CREATE TABLE job (id int, since timestamptz)")
+    rowlock.enqueue("INSERT INTO job VALUES ({n})")
+    return rowlock.process(worker, count=2).handled("job {n} handled").faults("none").budget(10_000)
+
+
+def test_a_lease_expires_while_its_job_waits_for_a_free_handler(rowlock, monkeypatch):
+    monkeypatch.setenv("ROWLOCK_FIXES", "auto")
+    result = pooled_queue(rowlock, claims_early=True).assert_violated("only a fault repeats a job")
+    text = " ".join(result.report.split())
+    assert "10 jobs are waiting when the workers start" in text
+    assert "finish each job before its lease ends" in text
+
+
+def test_a_worker_that_claims_only_for_a_free_handler_passes(rowlock):
+    result = pooled_queue(rowlock, claims_early=False).assert_no_violation()
+    assert "the rows of 8 jobs before they finish one" in result.report
+
+
+def test_late_timers_do_not_repeat_a_job_that_lasts_for_thousands_of_polls(rowlock):
+    check = pooled_queue(rowlock, claims_early=False, seconds=118, lease=120, poll=0.15)
+    result = check.faults("delay").budget(20_000).check()
+    # The run with timers on time may need more steps than the budget has left.
+    assert result.verdict in ("no-violation", "incomplete"), result.report
+    assert "after Rowlock had let timers fire late" in " ".join(result.report.split())
 
 
 def test_a_note_says_that_the_budget_has_not_filled_a_batch(rowlock):

@@ -745,8 +745,11 @@ impl<'a> SeriesRun<'a> {
             // This may be the repetition of an earlier job, whose timers are still late.
             return self.repeat_on_time(other);
         }
-        if matches!(result, Err(Halt::OutOfBudget)) {
-            let reason = "the budget has run out before it was known why a job was handled twice";
+        if matches!(result, Err(Halt::OutOfBudget | Halt::Inconclusive(_))) && work::is_exhausted()
+        {
+            let reason = "a job was handled twice after Rowlock had let timers fire late, and the \
+                          budget has run out before it was known whether that also happens with \
+                          timers on time; raise the budget, or let the workers poll less often";
             return Err(Halt::stopped(reason.to_owned()));
         }
         self.tally.has_late_repetition |= result.is_ok();

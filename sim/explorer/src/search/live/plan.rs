@@ -254,7 +254,7 @@ pub(super) struct Plan {
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(super) runs_once: bool,
-    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done. In the
+    /// Whether timers fire on time until every job is reported, and then for as long as that is affordable. In the
     /// first such episode of a run, this begins when a worker writes or reports an event.
     pub(super) is_punctual: bool,
     /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
