@@ -10,7 +10,7 @@ use rowlock_scenarios::Case;
 use super::CaseOutcome;
 use super::attempt::{Attempt, Rejected};
 use super::by_fault::{ByFault, has_left_out, orders};
-use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
+use crate::{Exploration, IncompleteReason, Note, Setting, VacuousReason, Verdict, fault_table};
 
 /// The factor by which a note suggests raising a budget that has ended a search. How many steps the
 /// rest of a search needs is not known before it has finished.
@@ -199,6 +199,13 @@ fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
             verdict: Verdict::Incomplete(reason),
             ..
         }) => reason.to_string(),
+        // The advice for that verdict would be wrong, because the event may occur in the episodes.
+        Some(Exploration {
+            verdict: Verdict::Vacuous(VacuousReason::NoEvent(name)),
+            ..
+        }) => format!(
+            "no run reached the event of `{name}`, as is normal if a handler outlasts a few polls"
+        ),
         _ => search.summary(),
     };
     Some(Note::coverage(format!(
@@ -349,6 +356,16 @@ mod tests {
     fn the_note_of_a_pass_does_not_call_it_incomplete() {
         let note = why_not_exhaustive(&series(Verdict::stopped("it polls"))).unwrap();
         assert!(note.to_string().ends_with("ended with: it polls"), "{note}");
+    }
+
+    #[test]
+    fn the_note_of_a_pass_does_not_advise_forbidding_an_event_that_the_search_has_missed() {
+        let verdict = Verdict::Vacuous(VacuousReason::NoEvent("done".into()));
+        let note = why_not_exhaustive(&series(verdict)).unwrap().to_string();
+        assert!(
+            note.contains("no run reached the event of `done`"),
+            "{note}"
+        );
     }
 
     #[test]
