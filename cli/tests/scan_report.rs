@@ -376,6 +376,17 @@ fn a_race_that_assumes_a_caller_says_so_unless_another_race_shows_its_line() {
 }
 
 #[test]
+fn a_race_that_assumes_a_caller_is_listed_after_the_other_errors() {
+    let mut assumed = race_after_read("call pay", FindingKind::Lost, None, 20);
+    assumed.occurrences[0].absent_lock = Some(AbsentLock::OfUnknownCaller);
+    let request = race_after_read("POST /pay", FindingKind::Answer, None, 30);
+    assert_eq!(
+        reported_lines(&scan_of(vec![assumed, request]), &[]),
+        [30, 20]
+    );
+}
+
+#[test]
 fn a_race_under_the_lock_of_its_callers_is_a_note_that_hides_no_error() {
     let mut locked = race_after_read("call award", FindingKind::Lost, Some(10), 20);
     locked.occurrences[0].absent_lock = Some(AbsentLock::OfCallers("the row lock".to_owned()));

@@ -257,12 +257,14 @@ impl<'a> Finding<'a> {
     }
 
     /// Returns the key by which findings are sorted in a report. Errors that fail the scan come
-    /// first. Among them, those come first in which the table that the stale query has read ends up
-    /// wrong, because they are the most likely to do harm.
-    fn rank(&self) -> (Level, bool, bool, FindingKind, FindingKey) {
+    /// first. Among them, a finding comes last if a lock that its races lacked may prevent it.
+    /// Otherwise those come first in which the table that the stale query has read ends up wrong,
+    /// because they are the most likely to do harm.
+    fn rank(&self) -> (Level, bool, bool, bool, FindingKind, FindingKey) {
         (
             self.level(),
             self.status.is_success(),
+            self.absent_lock().is_some(),
             !self.is_checked_table_wrong(),
             self.occurrence.finding.kind,
             self.occurrence.key(&self.race.race),
