@@ -636,6 +636,23 @@ fn the_further_harm_of_a_finding_is_named_in_words() {
 }
 
 #[test]
+fn a_further_side_effect_is_named_in_words() {
+    let found = |kind| occurrence(kind, "account", Some((3, "bill")));
+    let mut milder = found(FindingKind::Lost);
+    let effect = Subject::Effect("mail".into());
+    milder.finding.subjects.insert(effect);
+    let scan = scan_of(vec![
+        race(&["POST /a"], vec![found(FindingKind::Twice)]),
+        race(&["POST /a", "POST /b"], vec![milder]),
+    ]);
+    let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    assert!(
+        text.contains("also affects: the side effect `mail`\n"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_call_that_fails_is_not_said_to_have_a_status() {
     let mut failed = occurrence(FindingKind::Failed, "invoice", Some((3, "bill")));
     failed.answers = vec!["500".to_owned(), "203".to_owned()];

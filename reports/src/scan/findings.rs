@@ -43,6 +43,9 @@ impl Race {
             Subject::Redirect => "the target of a redirect".to_owned(),
             Subject::Body(None) => "the body of a response".to_owned(),
             Subject::Body(Some(field)) => format!("the field `{field}` of a response"),
+            Subject::Effect(name) if !name.is_empty() => {
+                format!("the side effect `{name}`")
+            }
             other => other.to_string(),
         }
     }
