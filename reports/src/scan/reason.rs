@@ -104,10 +104,13 @@ impl Reason {
             }
             | Reason::Denied { advice, .. }
             | Reason::Machine { advice, .. } => advice.clone(),
-            Reason::Departed(_) => "the request must behave as in its test when it is sent again, \
-                so keep the state that it depends on in the database (other services are not reset \
-                before a race), and sign cookies and tokens with a fixed secret"
-                .to_owned(),
+            Reason::Departed(_) => {
+                "if the request has failed with an error, check whether production has that error \
+                 too (tests on SQLite hide some errors); if it has only behaved differently, keep \
+                 its state in the database (other services are not reset before a race), and sign \
+                 cookies and tokens with a fixed secret"
+                    .to_owned()
+            }
             Reason::Simulator(_) => {
                 format!(
                     "run the scan on a real database server: install one, or name one with \
@@ -137,6 +140,12 @@ impl From<String> for Reason {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_fails_when_it_is_sent_again_may_fail_in_production() {
+        let advice = Reason::Departed(String::new()).advice("");
+        assert!(advice.contains("production has that error"), "{advice}");
+    }
 
     #[test]
     fn a_denial_has_its_own_advice_and_only_an_error_asks_for_a_bug_report() {
