@@ -45,12 +45,12 @@ pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBu
 }
 
 /// Returns a migration without the section that reverts it, which may come first or last. The other
-/// lines keep their numbers, so that an error points at the right one.
+/// lines keep their numbers, so that an error points at the right line.
 pub(super) fn up_section(text: &str) -> String {
     // The down marker of node-pg-migrate could begin an ordinary comment, so it counts only in a
     // file that has the up marker too.
     let is_node_pg_migrate = text.lines().any(|line| is_comment(line, "up migration"));
-    let mut has_up_section = false;
+    let mut unseen = vec!["up", "down"];
     let mut is_down = false;
     let mut kept = String::new();
     let mut skipped_lines = 0;
@@ -60,10 +60,10 @@ pub(super) fn up_section(text: &str) -> String {
             MARKER_PREFIXES.into_iter().any(has_marker)
                 || (is_node_pg_migrate && is_comment(line, &format!("{direction} migration")))
         };
-        // A later comment that looks like the up marker must not end the down section.
-        let begins_up = !has_up_section && begins("up");
-        has_up_section |= begins_up;
-        is_down = begins("down") || (is_down && !begins_up);
+        // Only the first marker of each kind counts, because a later comment may look like one.
+        if let Some(at) = unseen.iter().position(|direction| begins(direction)) {
+            is_down = unseen.remove(at) == "down";
+        }
         if is_down {
             skipped_lines += 1;
         } else {
@@ -252,7 +252,7 @@ mod tests {
             ("-- Down Migration", "-- Up Migration"),
             ("-- +migrate Down", "-- +migrate Up"),
         ] {
-            let up = format!("{up}\nCREATE TABLE t ();");
+            let up = format!("{up}\n-- Down migration drops it.\nCREATE TABLE t ();");
             let both = format!("{down}\nDROP TABLE t;\n{up}");
             assert_eq!(up_section(&both), format!("\n\n{up}"));
         }
