@@ -1,6 +1,8 @@
 //! Derives the advice that is shown if a finding has no verified fix. The advice says what the code
 //! must achieve, and is not verified by a search.
 
+use std::collections::BTreeSet;
+
 use rowlock_model::blame::{BlameKind, BlamedStatement};
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
@@ -274,10 +276,12 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
         _ => Vec::new(),
     };
     let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
-    let effects_after = |step: usize| {
+    let is_repeated_after = |step: usize| {
         let later = violation.relevant_events.iter().filter(|at| **at > step);
-        let actions = later.filter_map(|at| violation.schedule.events[*at].action());
-        actions.filter(|action| action.is_effect()).count()
+        let mut texts =
+            later.filter_map(|at| violation.schedule.events[*at].action()?.effect_text());
+        let mut seen = BTreeSet::new();
+        texts.any(|text| !seen.insert(text))
     };
     let mut claims = writes.clone().filter(|claim| {
         violation
@@ -291,11 +295,11 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
             .clone()
             .find(|sent| sent.event > claim.event && is_holder(sent))
             .filter(|sent| sent.site != claim.site);
-        // A worker with several handlers can itself release the job and claim it again. Only the
-        // events of the two handlers then show that they have overlapped.
+        // A worker with several handlers can itself release the job and claim it again. The two
+        // handlers have then overlapped if both report their event after the second claim.
         let overlaps = |other: &Sent<'_>| {
             (!is_holder(other) && next_write.is_some_and(|write| write.event > other.event))
-                || effects_after(other.event) > 1
+                || is_repeated_after(other.event)
         };
         let claimed = jobs(claim);
         let takeover = history.alike(claim).find(|other| {
