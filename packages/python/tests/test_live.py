@@ -223,7 +223,7 @@ def test_late_timers_do_not_repeat_a_job_that_lasts_for_thousands_of_polls(rowlo
 
 def test_a_note_says_that_the_budget_has_not_filled_a_batch(rowlock):
     result = batch_queue(rowlock, 20, sleeps=20, budget=3000).assert_no_violation()
-    assert "does not cover a full batch" in " ".join(result.report.split())
+    assert "does not cover as many jobs as the workers can take" in " ".join(result.report.split())
 
 
 def test_the_report_on_a_job_from_the_setup_shows_no_added_job(rowlock):

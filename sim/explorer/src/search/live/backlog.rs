@@ -190,40 +190,78 @@ fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     sizes
 }
 
-/// Runs the backlogs that the facts about the `first` call for, and returns the notes on those that have
-/// passed. `run` is [`SeriesRun::run_backlog`].
+/// A function that runs the episode with a backlog, as [`SeriesRun::run_backlog`] does.
+type RunBacklog<'a> = dyn FnMut(Backlog) -> Result<Option<BacklogFacts>, Halt> + 'a;
+
+/// The longest backlog with which the workers have been measured so far.
+struct Measured {
+    jobs: usize,
+    facts: BacklogFacts,
+}
+
+impl Measured {
+    /// Measures again with more jobs, for as long as the backlog `has_too_few_jobs` and can grow.
+    /// Returns whether each of those episodes could be judged.
+    fn grow(
+        &mut self,
+        has_too_few_jobs: fn(&Measured) -> bool,
+        run: &mut RunBacklog<'_>,
+    ) -> Result<bool, Halt> {
+        for jobs in MEASURED_JOBS {
+            if jobs > self.jobs && has_too_few_jobs(self) {
+                let Some(facts) = run(Backlog::Measurement(jobs))? else {
+                    return Ok(false);
+                };
+                *self = Measured { jobs, facts };
+            }
+        }
+        Ok(true)
+    }
+
+    fn may_hide_batch(&self) -> bool {
+        self.facts
+            .row_counts
+            .values()
+            .any(|rows| *rows >= self.jobs)
+    }
+
+    fn may_hide_capacity(&self) -> bool {
+        self.facts.has_taken(self.jobs)
+    }
+}
+
+/// Runs the further backlogs that are needed according to `first`, and returns the notes on those that
+/// have passed. The batches precede the capacity, whose test costs more steps.
 fn test_further_backlogs(
     first: &BacklogFacts,
-    run: &mut dyn FnMut(Backlog) -> Result<Option<BacklogFacts>, Halt>,
+    run: &mut RunBacklog<'_>,
 ) -> Result<Vec<Note>, Halt> {
-    let mut measured = first.clone();
-    let mut jobs = JOBS;
-    for more_jobs in MEASURED_JOBS {
-        let has_too_few_jobs =
-            measured.row_counts.values().any(|rows| *rows >= jobs) || measured.has_taken(jobs);
-        if !has_too_few_jobs {
-            break;
-        }
-        let Some(facts) = run(Backlog::Measurement(more_jobs))? else {
-            return Ok(Vec::new());
-        };
-        measured = facts;
-        jobs = more_jobs;
+    let mut notes = Vec::new();
+    let mut measured = Measured {
+        jobs: JOBS,
+        facts: first.clone(),
+    };
+    if !measured.grow(Measured::may_hide_batch, run)? {
+        return Ok(notes);
     }
-    let batches = batch_sizes(&first.row_counts, &measured.row_counts);
+    let batches = batch_sizes(&first.row_counts, &measured.facts.row_counts);
+    for &rows in &batches {
+        let Some(facts) = run(Backlog::Exact(rows.min(BATCH_MAX)))? else {
+            return Ok(notes);
+        };
+        notes.push(batch_note(rows, facts.micros()));
+    }
     // If each worker takes only one job or one batch, the other episodes already keep it busy.
     let covered_jobs = first.workers * batches.last().copied().unwrap_or(1);
-    let capacity = measured.taken_jobs.filter(|jobs| *jobs > covered_jobs);
-    let mut notes = Vec::new();
-    for size in batches.iter().copied().chain(capacity) {
-        let Some(facts) = run(Backlog::Exact(size.min(BATCH_MAX)))? else {
-            break;
-        };
-        notes.push(if batches.contains(&size) {
-            batch_note(size, facts.micros())
-        } else {
-            capacity_note(size, facts.micros())
-        });
+    if covered_jobs < BATCH_MAX
+        && measured.grow(Measured::may_hide_capacity, run)?
+        && let Some(jobs) = measured
+            .facts
+            .taken_jobs
+            .filter(|jobs| *jobs > covered_jobs)
+        && let Some(facts) = run(Backlog::Exact(jobs.min(BATCH_MAX)))?
+    {
+        notes.push(capacity_note(jobs, facts.micros()));
     }
     Ok(notes)
 }
@@ -310,7 +348,7 @@ impl SeriesRun<'_> {
         if let Some(reason) = gap {
             let age = duration(age);
             let subject = if backlog != Backlog::First {
-                "a full batch of jobs, or enough jobs to keep every handler busy"
+                "as many jobs as the workers can take at once, as in a full batch"
             } else if self.tally.places.has_lead_ins() {
                 &format!("a full batch, or any jobs that are {age} old when the workers start")
             } else {
@@ -419,8 +457,9 @@ mod tests {
         assert_eq!(further_backlogs(1, 22), [short, Exact(22)]);
         assert_eq!(further_backlogs(1, 24), [short, long, Exact(24)]);
         assert_eq!(further_backlogs(1, 1_000), [short, long, Exact(100)]);
-        assert_eq!(further_backlogs(3, 6), [short, Exact(3)]);
-        assert_eq!(further_backlogs(3, 18), [short, Exact(3), Exact(18)]);
+        assert_eq!(further_backlogs(3, 6), [Exact(3), short]);
+        assert_eq!(further_backlogs(3, 18), [Exact(3), short, Exact(18)]);
+        assert_eq!(further_backlogs(20, 40), [short, Exact(20), long]);
         assert_eq!(further_backlogs(40, 80), [short, long, Exact(40)]);
     }
 }
