@@ -177,8 +177,8 @@ def pooled_queue(rowlock, claims_early, seconds=20, lease=30, poll=5):
 
         def handle(job):
             # The lateness of several timers adds up.
-            time.sleep(seconds - 1)
-            time.sleep(1)
+            for _ in range(40):
+                time.sleep(seconds / 40)
             report(f"job {job} handled")
             connection.execute("DELETE FROM job WHERE id = %s", [job])
             free.release()

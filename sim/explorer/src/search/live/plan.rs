@@ -254,9 +254,12 @@ pub(super) struct Plan {
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(super) runs_once: bool,
-    /// Whether timers fire on time until every job is reported, and then for as long as that is affordable. In the
+    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done. In the
     /// first such episode of a run, this begins when a worker writes or reports an event.
     pub(super) is_punctual: bool,
+    /// Whether a punctual episode lets no timer fire late at all while a job is being handled, however
+    /// many steps that takes. Such an episode decides whether late timers have caused a repetition.
+    pub(super) is_exact: bool,
     /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
     pub(super) awaits_repetition: bool,
     /// Whether the episode waits long for a worker that has not repeated its `LISTEN`.
@@ -270,7 +273,8 @@ pub(super) struct Plan {
     pub(super) ends_after_one_job: bool,
 }
 
-/// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual), and all later ones.
+/// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual) and
+/// [exact](Plan::is_exact), and all later ones.
 /// Jobs are counted from 1. Returns whether that has changed a plan.
 pub(super) fn make_punctual(plans: &mut [Plan], job: u32) -> bool {
     let mut jobs = 0;
@@ -278,7 +282,8 @@ pub(super) fn make_punctual(plans: &mut [Plan], job: u32) -> bool {
     for plan in plans {
         jobs += plan.arrivals.len();
         if jobs >= job as usize {
-            has_changed |= !std::mem::replace(&mut plan.is_punctual, true);
+            plan.is_punctual = true;
+            has_changed |= !std::mem::replace(&mut plan.is_exact, true);
         }
     }
     has_changed
@@ -324,6 +329,7 @@ impl Plan {
             },
             runs_once: false,
             is_punctual: false,
+            is_exact: false,
             awaits_repetition: false,
             awaits_listeners: false,
             is_race: false,
@@ -382,6 +388,7 @@ impl Plan {
             settling: settling.max(SHORT_SETTLING * i64::from(abandons_work)),
             runs_once: false,
             is_punctual: false,
+            is_exact: false,
             awaits_repetition: false,
             awaits_listeners: false,
             is_race: false,

@@ -114,6 +114,7 @@ impl Display for Plan {
             settling_steps,
             runs_once,
             is_punctual,
+            is_exact,
             awaits_repetition,
             awaits_listeners,
             solo,
@@ -134,6 +135,9 @@ impl Display for Plan {
         }
         if let Some(age) = backlog_age {
             write!(f, " backlog-age={age}")?;
+        }
+        if *is_exact {
+            f.write_str(" exact=true")?;
         }
         if *ends_after_one_job {
             f.write_str(" ends-after-one-job=true")?;
@@ -212,6 +216,7 @@ impl FromStr for Plan {
             settling_steps: fields.optional("settling-steps")?,
             runs_once: fields.get("runs-once")?,
             is_punctual: fields.get("punctual")?,
+            is_exact: fields.optional("exact")?.unwrap_or(false),
             awaits_repetition: fields.get("awaits-repetition")?,
             awaits_listeners: fields.get("awaits-listeners")?,
             solo: solo.map(|(worker, patience)| Solo { worker, patience }),
@@ -248,6 +253,7 @@ mod tests {
                     }),
                     settling_steps: is_odd.then_some(7),
                     backlog_age: is_odd.then_some(9),
+                    is_exact: is_odd,
                     ends_after_one_job: is_odd,
                     ..Plan::draw(
                         &mut sampler,

@@ -520,8 +520,6 @@ impl Episode<'_> {
         let is_unmet = self.waiting.unmet.is_some();
         let is_excused = self.global.config.excused_jobs >= self.deployment.jobs;
         let is_handling = has_contract && is_unmet && self.waiting.is_handling && !is_excused;
-        // A punctual run decides whether a repetition is a violation, so only the budget may end it early.
-        let must_be_exact = self.punctual_steps() > 0;
         let awaits_job = is_unmet && is_long_quiet;
         let awaits_repetition = has_contract
             && !is_unmet
@@ -531,12 +529,15 @@ impl Episode<'_> {
         if self.plan.solo.is_some() {
             return HOUR;
         }
+        if is_handling && self.plan.is_exact {
+            return 0;
+        }
         // The search lets the timers of such programs fire on time, and both stages must agree.
         if self.plan.runs_once && quiet_steps < HANDLING_STEPS {
             0
         } else if quiet_steps < self.punctual_steps()
             || self.needs_punctual_timers()
-            || (is_handling && (quiet_steps < HANDLING_STEPS || must_be_exact))
+            || (is_handling && quiet_steps < HANDLING_STEPS)
         {
             // The lateness of each timer in a handler would add up over the jobs of a batch.
             if self.plan.backlog_age.is_some() {
