@@ -97,6 +97,7 @@ fn a_replay_does_not_oversleep_a_timer_that_has_become_shorter() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_that_is_recovered_after_the_saved_steps_is_not_lost() {
     let worker = "UPDATE counter SET due = now() + interval '9 years' WHERE due IS NULL OR due < now() \
                   RETURNING n; poll 3000; DELETE FROM counter; again";

@@ -126,6 +126,7 @@ fn advice_names_no_statement_of_an_unrelated_connection() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lease_of_hours_is_not_a_lost_job() {
     let (code, text) = check(
         &["--faults=delay,crash", "--budget=4000"],
@@ -167,12 +168,14 @@ fn check_producer(producer: &str, work: &str, options: &[&str]) -> (i32, String)
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_is_added_again_if_a_pause_has_made_its_sql_fail() {
     let checked = check_producer(&format!("--enqueue={IMPATIENT_INSERT}"), "", &[]);
     assert_reports(&checked, 0, &["no violation in "]);
 }
 
 #[test]
+#[ignore = "long"]
 #[ignore = "long"]
 fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
     let directory = directory();
@@ -185,6 +188,7 @@ fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_is_not_added_again_if_the_producer_has_committed_before_it_failed() {
     let log = "--rows=CREATE TABLE log (n int PRIMARY KEY)";
     let producer = format!("--enqueue=INSERT INTO log VALUES ({{n}}); COMMIT; {IMPATIENT_INSERT}");
@@ -303,6 +307,7 @@ fn a_pass_says_which_deadlines_were_not_reached() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_event_at_the_start_of_a_worker_is_not_work() {
     let idle = shell_command("report ready; SELECT n FROM counter WHERE n < 0; poll 3000");
     let never = "--never=SELECT 1 FROM counter WHERE n < 0";
@@ -375,6 +380,7 @@ fn a_lease_repeats_a_job_only_after_a_fault() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_that_a_crash_loses_does_not_stop_the_other_rows() {
     let checked = check_contract(&["--faults=delay,crash,kill"], &leasing_worker("100 years"));
     let expected = [

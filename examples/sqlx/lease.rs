@@ -84,6 +84,7 @@ fn a_mail_can_be_sent_twice() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_job_of_a_crashed_worker_is_recovered() {
     two_workers(FENCED)
         .enqueue("INSERT INTO job (id) VALUES ({n})")

@@ -280,6 +280,7 @@ async fn send_each_second(db: Database, work: Duration) -> Result<(), sqlx::Erro
 
 /// After a pause, `interval` makes up for every tick that it has missed.
 #[test]
+#[ignore = "long"]
 fn a_worker_on_an_interval_stops_when_it_is_idle() {
     one_mail()
         .client("mailer", |db| send_each_second(db, Duration::ZERO))
@@ -289,6 +290,7 @@ fn a_worker_on_an_interval_stops_when_it_is_idle() {
 
 /// After the handler, `interval` fires 3600 times without a sleep, and `select!` drops the idle signal each time.
 #[test]
+#[ignore = "long"]
 fn a_worker_that_catches_up_on_missed_ticks_is_idle() {
     one_mail()
         .client("mailer", |db| {

@@ -43,6 +43,7 @@ while True:
     assert "→ 0 rows" not in report
 
 
+@pytest.mark.long
 def test_a_claim_that_writes_only_after_its_handler_gets_a_lock(tmp_path):
     worker = """\
 db = psycopg.connect(URL)
@@ -72,6 +73,7 @@ while True:
     assert "check:" not in report
 
 
+@pytest.mark.long
 def test_a_claim_that_has_timed_out_is_named(tmp_path):
     worker = """\
 async def claim(db):
@@ -92,6 +94,7 @@ asyncio.run(main())
     assert "(worker.py:8) probably timed out or was canceled" in report
 
 
+@pytest.mark.long
 def test_a_job_that_is_released_too_early_shows_both_claims_and_no_race(tmp_path):
     (tmp_path / "worker.py").write_text(
         PRELUDE
@@ -110,6 +113,7 @@ if db.execute("UPDATE counter SET n = -1 WHERE n >= 0").rowcount:
     assert "Check then act" not in report
 
 
+@pytest.mark.long
 def test_two_tasks_of_one_process_get_a_check_also_in_the_verbose_report(tmp_path):
     worker = """\
 async def work():
@@ -127,6 +131,7 @@ asyncio.run(main())
     assert "check worker.py:9" in " ".join(report.split()), report
 
 
+@pytest.mark.long
 def test_a_lease_can_begin_with_an_insert(tmp_path):
     worker = """\
 db = psycopg.connect(URL, autocommit=True)
@@ -141,6 +146,7 @@ if db.execute(take + "SET until = excluded.until WHERE lease.until < now()").row
     assert "Expired lease" in report, report
 
 
+@pytest.mark.long
 def test_advice_names_the_lines_inside_a_stored_function(tmp_path):
     function = """\
 CREATE FUNCTION claim() RETURNS int LANGUAGE plpgsql AS $$ DECLARE job int; BEGIN

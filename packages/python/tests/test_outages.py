@@ -37,7 +37,7 @@ def long(*values):
     [
         ("outage", "gives-up", "was refused 100 times, and has finished no new job since"),
         ("shutdown", "discards", "shutdown NEVER"),
-        ("shutdown", "locks discards", "shutdown NEVER"),
+        long("shutdown", "locks discards", "shutdown NEVER"),
     ],
 )
 def test_a_violation(tmp_path, fault, trait, expected):
@@ -68,6 +68,7 @@ def test_a_statement_is_one_point_whether_or_not_it_was_just_prepared(tmp_path):
     assert "at 3 of 3 points" in report
 
 
+@pytest.mark.long
 def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other(tmp_path):
     rows = f"{ROWS}; CREATE TABLE node (pid int)"
     _, report = sweep(tmp_path, "shutdown", "unregisters-all", rows=rows)
@@ -75,15 +76,17 @@ def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_othe
     assert "was running when another worker shut down" in report
 
 
-@pytest.mark.parametrize("fault", ["kill", long("drop")])
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["kill", "drop"])
 def test_a_handler_that_keeps_a_broken_connection_does_not_pass(tmp_path, fault):
     status, report = sweep(tmp_path, fault, "", worker=WORKER.with_name("reading_worker.py"))
     assert status == 3, report
     assert "a job was lost when one worker ran alone" in report
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
-    ("trait", "expected"), [("sleeps", "drop NEVER"), long("busy", "a job may be stuck")]
+    ("trait", "expected"), [("sleeps", "drop NEVER"), ("busy", "a job may be stuck")]
 )
 def test_a_late_heartbeat_does_not_rescue_the_job_of_a_live_worker(tmp_path, trait, expected):
     rows = "CREATE TABLE job (id int, owner uuid);"

@@ -58,6 +58,7 @@ def work_under_lease():
 
 
 @pytest.mark.usefixtures("real_server")
+@pytest.mark.long
 def test_a_server_confirms_a_pause_between_a_silent_timeout_and_a_fatal_one(rowlock):
     rowlock.setup("CREATE TABLE lease (until timestamptz, is_lost bool, is_slow bool)")
     rowlock.setup("INSERT INTO lease DEFAULT VALUES")

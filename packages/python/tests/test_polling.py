@@ -35,7 +35,7 @@ while True:
     ("role", "options", "status", "expected"),
     [
         ("locked", "--faults none", 0, "none once all orders up to 2 wake-ups"),
-        ("locked", "--faults crash", 0, "crash twice"),
+        pytest.param("locked", "--faults crash", 0, "crash twice", marks=pytest.mark.long),
         ("locked", "--faults kill", 3, "--faults none"),
         ("locked", "--faults none --budget 1", 3, "the budget has run out"),
         ("locked", "--faults crash --budget 5000", 0, "none once some orders"),
@@ -89,7 +89,7 @@ def check_queue(directory, source, options, arguments=""):
     [
         pytest.param("3600 0 forgetful", "none TWICE", id="no acknowledgment"),
         pytest.param("5 10", "none TWICE", id="handler outlasts the lease"),
-        pytest.param("1.5 0.1", "none once", id="short lease"),
+        pytest.param("1.5 0.1", "none once", id="short lease", marks=pytest.mark.long),
     ],
 )
 def test_a_lease_expires_only_when_its_time_has_passed(tmp_path, arguments, expected):
@@ -115,6 +115,7 @@ def test_polls_at_different_times_do_not_excuse_a_double_claim(tmp_path):
     assert "none TWICE" in report
 
 
+@pytest.mark.long
 def test_a_failed_row_does_not_stop_the_others(tmp_path):
     options = "--on sqlite --at-most-once 'job * handled' --budget 12000"
     status, report = check_queue(tmp_path, LEASE_QUEUE, options, "30 0")

@@ -28,7 +28,9 @@ def new_run(project, database, is_fixed):
     return explorer.at_end("both count", "SELECT n FROM counter WHERE n <> 2")
 
 
-@pytest.mark.parametrize("database", ["sim:postgres", "sqlite", "postgres"])
+@pytest.mark.parametrize(
+    "database", ["sim:postgres", "sqlite", pytest.param("postgres", marks=pytest.mark.long)]
+)
 def test_a_failure_is_tried_first_but_proves_nothing(database, tmp_path, monkeypatch, request):
     if database == "postgres":
         request.getfixturevalue("real_server")

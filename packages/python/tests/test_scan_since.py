@@ -166,6 +166,7 @@ def reruns(capfd):
     return re.findall("^Running (.*?), in order to", capfd.readouterr().err, re.MULTILINE)
 
 
+@pytest.mark.long
 def test_a_request_that_remembers_its_read_is_raced_from_a_second_run(scan, capfd):
     status, routes, _ = scan(
         (VIEWS, "withdraw(request)", "withdraw(request, known=[])"),
