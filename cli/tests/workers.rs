@@ -176,7 +176,6 @@ fn a_job_is_added_again_if_a_pause_has_made_its_sql_fail() {
 
 #[test]
 #[ignore = "long"]
-#[ignore = "long"]
 fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
     let directory = directory();
     let script = directory.path().join("producer.sh");
