@@ -102,8 +102,8 @@ pub(super) struct Tracer {
     dialect: Dialect,
     sent: Vec<Sent>,
     /// Sessions that each keep a snapshot of the database open: one of the initial state, and one
-    /// after each commit that has written. The list is emptied if a snapshot cannot be taken or
-    /// there are too many.
+    /// after each commit that has written. The list is emptied if a snapshot cannot be taken, if
+    /// there are too many, or if a statement of the run would wait for them.
     snapshots: Vec<DbSession>,
     /// The number of entries in the run's log of committed transactions that the tracer has already
     /// processed.
@@ -137,6 +137,13 @@ fn open_snapshot(database: &Database) -> Option<DbSession> {
         session.query(sql, &[]).ok()?;
     }
     Some(session)
+}
+
+/// Returns whether `sql` may wait until all older snapshots have ended, as PostgreSQL's `CREATE INDEX
+/// CONCURRENTLY` does. See "Building Indexes Concurrently" on the manual's page for `CREATE INDEX`.
+fn waits_for_snapshots(sql: &str, dialect: Dialect) -> bool {
+    let mut statements = sql_text::Statement::batch(sql, dialect);
+    dialect == Dialect::Postgres && statements.any(|s| s.has_phrase(&["concurrently"]))
 }
 
 /// Returns the rows of a query, unless there are too many.
@@ -304,6 +311,9 @@ impl Listener for Tracer {
         let (Some(statement), Some(start)) = (&request.statement, request.event) else {
             return;
         };
+        if waits_for_snapshots(&statement.sql, self.dialect) {
+            self.snapshots.clear();
+        }
         self.sent.push(Sent {
             connection: at,
             start,
@@ -569,5 +579,19 @@ impl Tracer {
             observed,
             reports: self.reports,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_concurrent_change_of_the_schema_waits_for_snapshots() {
+        let waits = |sql| waits_for_snapshots(sql, Dialect::Postgres);
+        assert!(waits("create unique index concurrently on account (email)"));
+        assert!(waits("REINDEX TABLE CONCURRENTLY account"));
+        assert!(!waits("CREATE INDEX ON account (email)"));
+        assert!(!waits("UPDATE job SET note = 'concurrently'"));
     }
 }
