@@ -28,7 +28,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     vec![
         trial("confirms_a_race", confirms_a_race),
         long(trial("passes_a_fix_that_blocks", passes_a_fix_that_blocks)),
-        long(trial("finds_a_leaked_lock", finds_a_leaked_lock)),
+        long(trial("quitting_releases_a_lock", quitting_releases_a_lock)),
     ]
 }
 
@@ -63,8 +63,9 @@ fn passes_a_fix_that_blocks(client: &Path) -> Result<(), Failed> {
     Ok(())
 }
 
-fn finds_a_leaked_lock(client: &Path) -> Result<(), Failed> {
-    let lines = run(client, &[&["--on", "mariadb"]], "DO GET_LOCK('a', 0)", 1)?;
-    assert_eq!(lines[0]["property"], "no leak", "{lines:?}");
+fn quitting_releases_a_lock(client: &Path) -> Result<(), Failed> {
+    let sql = "DO GET_LOCK('a', 0); UPDATE job SET runs = runs + 1";
+    let lines = run(client, &[&["--on", "mariadb"]], sql, 0)?;
+    assert_eq!(lines[0]["verdict"], "holds", "{lines:?}");
     Ok(())
 }

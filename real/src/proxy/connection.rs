@@ -149,9 +149,11 @@ pub(crate) struct Connection {
     /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
     /// session would release that, so the caller chooses when it happens.
     pub(crate) awaits_close: bool,
-    /// Whether the connection was still open when its program exited, unless the program has failed
-    /// after the loss of another connection.
+    /// Whether the program has exited without closing the connection.
     pub(crate) is_left_open: bool,
+    /// Whether the program's interpreter has closed the connection after the program's code had ended.
+    /// Its last message then does not count as a close by the program.
+    pub(super) is_closed_by_interpreter: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.
     pub(crate) is_in_pipeline: bool,

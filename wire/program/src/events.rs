@@ -33,6 +33,10 @@ const LINE_BYTES_MAX: usize = 4_096;
 /// The maximum number of bytes of events that a program may write to the pipe in one run.
 pub(crate) const TOTAL_BYTES_MAX: usize = 1 << 20;
 
+/// The start of a line that is not an event. Rowlock's [script for Python](crate::python) writes one
+/// for each connection that is open at the program's exit, and ends it with the connection's local port.
+const OPEN_AT_EXIT: &[u8] = b"\0open at exit ";
+
 /// A clone has the events so far, and reads from the same pipe.
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
@@ -117,9 +121,19 @@ impl Events {
     pub(crate) fn take(&mut self) -> Vec<String> {
         let new = &self.bytes[std::mem::replace(&mut self.taken, self.bytes.len())..];
         new.split(|byte| *byte == b'\n')
+            .filter(|line| !line.starts_with(OPEN_AT_EXIT))
             .flat_map(|line| line.chunks(LINE_BYTES_MAX))
             .map(|line| String::from_utf8_lossy(line).trim().to_owned())
             .filter(|line| !line.is_empty())
             .collect()
+    }
+
+    /// Returns the local ports of the connections that have been reported as open at the program's exit.
+    pub(crate) fn ports_open_at_exit(&self) -> impl Iterator<Item = u16> {
+        let lines = self.bytes.split(|byte| *byte == b'\n');
+        lines.filter_map(|line| {
+            let port = line.strip_prefix(OPEN_AT_EXIT)?;
+            str::from_utf8(port).ok()?.parse().ok()
+        })
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use rowlock_supervisor::{Layer, View, ViewConfig};
 use tempfile::TempDir;
 
-use crate::{Program, ProgramError, Scanning, bytecode, watchdog};
+use crate::{Program, ProgramError, Scanning, python, watchdog};
 
 /// The variable with which the user lets repeated programs change real files.
 const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
@@ -246,9 +246,8 @@ impl PrivateView {
         let directory = TempDir::with_prefix_in("", own.path())?;
         let temporary = directory.path().join("tmp");
         fs::create_dir(&temporary)?;
-        let bytecode = bytecode::directory();
         let mut own_directories = vec![own.path().to_owned()];
-        own_directories.extend(bytecode.clone());
+        own_directories.extend(python::directory());
         let scanning = Scanning::current();
         let base = files
             .base
@@ -269,6 +268,7 @@ impl PrivateView {
         if let (Some(scanning), Some(changes)) = (&scanning, &changes) {
             scanning.changes.get_or_init(|| changes.clone());
         }
+        let bytecode = python::bytecode_directory();
         let mut variables =
             Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
         if !view.overlay_covers(&std::env::temp_dir()) {

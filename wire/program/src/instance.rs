@@ -708,6 +708,16 @@ impl Instance {
         }
     }
 
+    /// Returns the connections that were still open when the code of an exited Python command had ended.
+    /// The interpreter closes them while it destroys its objects, so a message such as PostgreSQL's
+    /// `Terminate` on one of them does not show that the program has closed it.
+    ///
+    /// The result is empty for any other program.
+    pub fn open_at_exit(&self) -> Vec<ConnectionId> {
+        let ports = self.process.events.ports_open_at_exit();
+        Vec::from_iter(ports.filter_map(|port| self.sockets.connection_from(port)))
+    }
+
     /// Returns whether an HTTP server is listening, and which of its requests are unsent or in
     /// progress. Returns `None` for any other program.
     ///

@@ -22,7 +22,6 @@
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 
-mod bytecode;
 mod content;
 mod database_use;
 mod debugged;
@@ -44,6 +43,7 @@ mod output;
 mod peer;
 mod process;
 mod procfs;
+mod python;
 mod ready;
 mod scanning;
 pub mod seed;
@@ -510,12 +510,6 @@ impl Exit {
             Exit::Status(code) => Ok(*code),
             Exit::Failure(reason) => Err(reason),
         }
-    }
-
-    /// Returns whether the program is treated as if it had crashed, so that the locks which it still
-    /// holds are no leak. That is so if it has failed after losing a connection to the database.
-    pub fn is_like_crash(&self, has_lost_connection: bool) -> bool {
-        has_lost_connection && *self != Exit::Success
     }
 
     /// Describes the end, such as "exit status 1", unless it is a success.

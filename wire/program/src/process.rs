@@ -176,7 +176,7 @@ impl Process {
         let events = Events::create(view.as_deref().map(PrivateView::directory))?;
         if let Some(private) = &view {
             private.view.disable_inherited_descriptors(&mut command)?;
-            crate::bytecode::use_installed(&mut command, &executable);
+            crate::python::load_script(&mut command, &executable);
         }
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));

@@ -126,6 +126,8 @@ pub(crate) struct Sockets {
     endpoint: Endpoint,
     diagnostics: Option<Diagnostics>,
     connections: BTreeMap<ConnectionId, Connection>,
+    /// The latest connection to the database from each port of the program, even if it is closed.
+    by_port: BTreeMap<u16, ConnectionId>,
     accepted: u32,
     outgoing: u32,
     relayed: u32,
@@ -155,6 +157,7 @@ impl Sockets {
             endpoint: Endpoint { protocol, port },
             diagnostics: Diagnostics::open().ok(),
             connections: BTreeMap::new(),
+            by_port: BTreeMap::new(),
             accepted: 0,
             outgoing: 0,
             relayed: 0,
@@ -295,8 +298,14 @@ impl Sockets {
             let id = ConnectionId(self.accepted);
             self.accepted += 1;
             self.connections.insert(id, connection);
+            self.by_port.insert(address.port(), id);
             activities.push(Activity::Connected(id));
         }
+    }
+
+    /// Returns the latest connection that the program has opened to the database from its local `port`.
+    pub(crate) fn connection_from(&self, port: u16) -> Option<ConnectionId> {
+        self.by_port.get(&port).copied()
     }
 
     pub(crate) fn backlog(&self) -> Backlog {

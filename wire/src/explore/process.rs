@@ -121,12 +121,13 @@ pub(super) async fn act(
         }
         if let Some(exit) = &step.behavior.exit {
             let stdout = bindings.instantiate(&step.behavior.stdout);
-            host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
-            // The sessions stay open, so that the explorer can check them for leaked locks before
-            // it closes them.
-            let has_crashed = exit.is_like_crash(has_lost_session);
-            for session in idle.into_values() {
-                if has_crashed {
+            let answer = Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout);
+            let has_crashed = answer.is_caused_by_error(has_lost_session || !errors.is_empty());
+            host.answer(answer);
+            // The other sessions stay open, so that the explorer can check them for leaked locks
+            // before it closes them.
+            for (at, session) in idle {
+                if has_crashed || step.behavior.ended_before_exit.contains(&at) {
                     let _ = session.close().await;
                 } else {
                     session.leave_open();

@@ -62,8 +62,13 @@ pub(super) struct Behavior {
     /// The sessions whose outstanding request the program has asked the server to cancel, in
     /// ascending order.
     pub(super) canceled: Vec<usize>,
-    /// The sessions that were closed, other than by exiting.
+    /// The sessions that were closed, unless the program exits in this step.
     pub(super) closed: Vec<usize>,
+    /// The sessions that the program has ended itself just before it exits in this step, with
+    /// PostgreSQL's `Terminate` or MySQL's `COM_QUIT`. They matter only to the check for leaks. Runs
+    /// are not compared by them, because a driver's background thread may send that message in one
+    /// run, and be too late for it in another.
+    pub(super) ended_before_exit: Vec<usize>,
     /// How the program ended, once all its requests have been answered.
     pub(super) exit: Option<Exit>,
     /// The HTTP responses that were completed, in sorted order.
@@ -146,6 +151,7 @@ impl Behavior {
             calls: Vec::new(),
             canceled: Vec::new(),
             closed: Vec::new(),
+            ended_before_exit: Vec::new(),
             exit: None,
             responses: Vec::new(),
             arrivals: Vec::new(),
@@ -239,6 +245,8 @@ pub(super) struct Run {
     /// their numbers. An entry becomes `None` when the call gets its response.
     calls: Vec<Option<(ConnectionId, RecordedCall)>>,
     closed: Vec<usize>,
+    /// Those of `closed` that were ended with a message to the server, each with its connection.
+    ended: Vec<(usize, ConnectionId)>,
     responses: Vec<Response>,
     /// Whether the program is an HTTP server that was stopped after its last response.
     is_stopped: bool,
@@ -303,6 +311,7 @@ impl Run {
             new_calls: Vec::new(),
             calls: Vec::new(),
             closed: Vec::new(),
+            ended: Vec::new(),
             responses: Vec::new(),
             is_stopped: false,
             exit: None,
@@ -514,7 +523,10 @@ impl Run {
                 }
                 Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
                 Some(Demand::Unsupported(sql, error)) => return Err(Stop::Unsupported(sql, error)),
-                Some(Demand::Close) => ends = true,
+                Some(Demand::Close) => {
+                    self.ended.extend(link.session.map(|session| (session, id)));
+                    ends = true;
+                }
                 None => {}
             }
             let output = link.connection.take_output();
@@ -577,6 +589,7 @@ impl Run {
         let mut closed = std::mem::take(&mut self.closed);
         closed.retain(|_| exit.is_none() || self.is_stopped);
         closed.sort_unstable();
+        let ended_before_exit = self.take_ended_before_exit();
         self.responses.sort();
         let server = self.program.server_state().unwrap_or_default();
         let output = self.take_output();
@@ -600,6 +613,7 @@ impl Run {
             calls: self.take_calls(),
             canceled: self.take_canceled(),
             closed,
+            ended_before_exit,
             exit,
             responses: std::mem::take(&mut self.responses),
             arrivals: self.arrivals(),
@@ -616,6 +630,17 @@ impl Run {
             slept,
             ..Behavior::empty(self.greeting.dialect)
         }
+    }
+
+    /// Returns the sessions that the program itself has ended since the last call, if it has exited.
+    fn take_ended_before_exit(&mut self) -> Vec<usize> {
+        let ended = std::mem::take(&mut self.ended);
+        if self.exit.is_none() {
+            return Vec::new();
+        }
+        let open = self.instance().map_or(Vec::new(), Instance::open_at_exit);
+        let own = ended.into_iter().filter(|(_, id)| !open.contains(id));
+        own.map(|(session, _)| session).collect()
     }
 
     /// Returns the sessions whose request the program has canceled since the last call.

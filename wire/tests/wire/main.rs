@@ -8,6 +8,7 @@ mod copy;
 mod driver;
 mod elapsed_time;
 mod flow;
+mod leaks;
 mod mysql;
 mod requests;
 mod scripted;

@@ -6,9 +6,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use rowlock_model::http::Response;
+use rowlock_model::http::{Request, Response};
 use rowlock_program::driver::{Clock, Driven, Input, Reaction};
-use rowlock_program::{Activity, ConnectionId, Exit, Instance, ProgramError, ServerState};
+use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError, ServerState};
 
 use crate::support::{packet, query, startup};
 
@@ -17,6 +17,18 @@ pub(crate) const REQUEST: &str = "POST /view";
 
 /// The connection on which a scripted program sends its statements.
 const CONNECTION: ConnectionId = ConnectionId(0);
+
+/// Returns the HTTP server that `start` starts, which gets the one request [`REQUEST`].
+pub(crate) fn server(start: fn() -> Box<dyn Driven>) -> Program {
+    let request = Request {
+        title: REQUEST.into(),
+        method: "POST".to_owned(),
+        path: "/view".to_owned(),
+        headers: Vec::new(),
+        body: String::new(),
+    };
+    Program::in_memory(start).serving(&[request])
+}
 
 /// Returns a packet of MySQL's protocol with this sequence number.
 fn mysql_packet(sequence: u8, body: &[u8]) -> Vec<u8> {
@@ -111,6 +123,17 @@ impl EventLoop {
         };
         self.activities
             .push(Activity::Data(CONNECTION, encode(sql)));
+    }
+
+    /// Closes the connection as a driver does, with PostgreSQL's `Terminate` or MySQL's `COM_QUIT`.
+    pub(crate) fn close(&mut self) {
+        let message = if self.speaks_mysql {
+            mysql_packet(0, b"\x01")
+        } else {
+            b"X\0\0\0\x04".to_vec()
+        };
+        self.activities.push(Activity::Data(CONNECTION, message));
+        self.activities.push(Activity::Closed(CONNECTION));
     }
 
     pub(crate) fn reply_contains(&self, text: &str) -> bool {

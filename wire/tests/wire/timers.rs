@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_explorer::Explorer;
-use rowlock_model::http::Request;
 use rowlock_model::program::Supervision;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
 use rowlock_mysql::MySql;
@@ -13,7 +12,7 @@ use rowlock_program::driver::Driven;
 use rowlock_program::{Exit, Program};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 
-use crate::scripted::{Event, EventLoop, REQUEST, Scripted};
+use crate::scripted::{Event, EventLoop, Scripted, server};
 use crate::support::engine;
 
 const fn seconds(count: u64) -> Duration {
@@ -37,12 +36,17 @@ pub(crate) fn search_on_mysql(start: fn() -> Box<dyn Driven>) -> Exploration {
     search_on(db, "CREATE TABLE log (n int)", &programs, Bounds::default())
 }
 
-fn search_on(
-    mut db: BoxedEngine,
-    setup: &str,
-    programs: &[Program],
-    bounds: Bounds,
-) -> Exploration {
+fn search_on(db: BoxedEngine, setup: &str, programs: &[Program], bounds: Bounds) -> Exploration {
+    explorer(db, programs)
+        .setup(setup)
+        .bounds(bounds)
+        .at_end("no bad row", "SELECT n FROM log WHERE n = 1")
+        .run()
+        .unwrap()
+}
+
+/// Returns an explorer with one instance of each program, and without a property.
+pub(crate) fn explorer(mut db: BoxedEngine, programs: &[Program]) -> Explorer {
     let server = db.protocol().unwrap();
     server.start_clock(StartTime::now().micros());
     let mut seeds = Seeds::default();
@@ -60,16 +64,8 @@ fn search_on(
         client.into_process(server, &mut seeds)
     });
     let specs = Vec::from_iter(specs);
-    let explorer = Explorer::from_boxed(db)
-        .setup(setup)
-        .bounds(bounds)
-        .allow_no_contention()
-        .at_end("no bad row", "SELECT n FROM log WHERE n = 1");
-    specs
-        .into_iter()
-        .fold(explorer, Explorer::add)
-        .run()
-        .unwrap()
+    let explorer = Explorer::from_boxed(db).allow_no_contention();
+    specs.into_iter().fold(explorer, Explorer::add)
 }
 
 fn verdict_of(start: fn() -> Box<dyn Driven>) -> Verdict {
@@ -100,15 +96,7 @@ fn search_server<const DELAY_S: u64>() -> Exploration {
             _ => {}
         })
     };
-    let request = Request {
-        title: REQUEST.into(),
-        method: "POST".to_owned(),
-        path: "/view".to_owned(),
-        headers: Vec::new(),
-        body: String::new(),
-    };
-    let program = Program::in_memory(start).serving(&[request]);
-    search(&[program], Bounds::default())
+    search(&[server(start)], Bounds::default())
 }
 
 #[test]

@@ -155,6 +155,7 @@ impl Backend for Step<'_> {
                 Activity::Responded(response) => reaction.responses.push(response),
                 Activity::Exited(exit) => {
                     reaction.exit = Some(exit);
+                    reaction.open_at_exit = self.instance.open_at_exit();
                     reaction.stdout = self.instance.stdout();
                 }
             }

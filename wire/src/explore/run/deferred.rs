@@ -53,11 +53,6 @@ impl Run {
             return Ok(last);
         }
         let active = self.active.clone();
-        let open: Vec<usize> = self
-            .links
-            .values()
-            .filter_map(|link| link.session)
-            .collect();
         let mut closed = Vec::new();
         let mut slept = 0;
         let work = loop {
@@ -98,8 +93,8 @@ impl Run {
                 return Ok(last);
             }
         }
-        last.closed.extend(open);
-        last.closed.sort_unstable();
+        // The sessions that the timers have closed stay open. A pool closes its idle connections in
+        // that way, and until then, other requests wait for any lock that was left on one.
         Ok(Behavior {
             exit: Some(Exit::Success),
             next_timer: None,

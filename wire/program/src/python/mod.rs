@@ -1,9 +1,14 @@
-//! Keeps confined Python programs from compiling their modules in every run.
+//! The script `sitecustomize.py`, which a confined Python program loads at its start. It has two tasks.
 //!
-//! Bytecode that is written to a private view of the files is discarded after the run. The variable
-//! `PYTHONPYCACHEPREFIX` therefore sends it to a real temporary [`directory`]. With that variable,
-//! however, Python ignores the bytecode that pip has installed in `__pycache__`, and no setting makes
-//! it look in both places. The script `sitecustomize.py` adds that second lookup, which only reads.
+//! First, it keeps the program from compiling its modules in every run. Bytecode that is written to a
+//! private view of the files is discarded after the run. The variable `PYTHONPYCACHEPREFIX` therefore
+//! sends it to a real temporary [directory](bytecode_directory). With that variable, however, Python
+//! ignores the bytecode that pip has installed in `__pycache__`, and no setting makes it look in both
+//! places. The script adds that second lookup, which only reads.
+//!
+//! Second, it reports the connections that are [still open](crate::Instance::open_at_exit) when the
+//! program's code has ended. The interpreter destroys its objects after that, and a driver then closes
+//! a connection with the same message as if the program had called `close()`.
 
 use std::env;
 use std::ffi::OsString;
@@ -23,17 +28,19 @@ const SCRIPT_DIRECTORY: &str = "rowlock-site";
 /// The length up to which Linux reads the `#!` line of a script.
 const SHEBANG_BYTES_MAX: u64 = 256;
 
-/// Returns a real directory for Python's bytecode cache, which lasts until this process ends.
-/// Returns `None` if `PYTHONDONTWRITEBYTECODE` is set, or if the directory cannot be created.
+/// Returns a real directory for the script and for Python's bytecode cache, which lasts until this
+/// process ends. Returns `None` if the directory cannot be created.
 pub(crate) fn directory() -> Option<PathBuf> {
-    static DIRECTORY: LazyLock<Option<TempDir>> = LazyLock::new(|| {
-        let variable = env::var_os("PYTHONDONTWRITEBYTECODE");
-        let is_kept = variable.is_none_or(|value| value.is_empty());
-        is_kept.then(create_directory)?.ok()
-    });
+    static DIRECTORY: LazyLock<Option<TempDir>> = LazyLock::new(|| create_directory().ok());
     DIRECTORY
         .as_ref()
         .map(|directory| directory.path().to_owned())
+}
+
+/// Returns the value for `PYTHONPYCACHEPREFIX`, or `None` if `PYTHONDONTWRITEBYTECODE` is set.
+pub(crate) fn bytecode_directory() -> Option<PathBuf> {
+    let variable = env::var_os("PYTHONDONTWRITEBYTECODE");
+    directory().filter(|_| variable.is_none_or(|value| value.is_empty()))
 }
 
 fn create_directory() -> io::Result<TempDir> {
@@ -45,13 +52,13 @@ fn create_directory() -> io::Result<TempDir> {
     Ok(directory)
 }
 
-/// Lets a confined `command` use installed bytecode, if its `executable` is Python or a Python script.
+/// Makes a confined `command` load the script, if its `executable` is Python or a Python script.
 /// The other variables of the command must have been set already.
 ///
 /// This extends `PYTHONPATH`, which Python restores before it runs the program. Other executables are
 /// left alone because they would see the change, as a shell script does in `${PYTHONPATH:-src}`.
 /// With `python -E`, `-I` or `-S`, the script is not loaded, and the added entry remains.
-pub(crate) fn use_installed(command: &mut Command, executable: &Path) {
+pub(crate) fn load_script(command: &mut Command, executable: &Path) {
     let Some(directory) = directory().filter(|_| starts_python(executable)) else {
         return;
     };

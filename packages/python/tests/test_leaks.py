@@ -1,0 +1,79 @@
+"""Checks which locks count as leaked when a Python command exits, on both backends."""
+
+import json
+import re
+import subprocess
+import sys
+
+import pytest
+from prerequisites import require
+
+from rowlock import find_binary
+
+SCHEMA = "CREATE TABLE account (email text); CREATE TABLE version (n int)"
+
+LOCK = """
+import os, psycopg
+db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+db.execute("SELECT pg_advisory_lock(7)")
+"""
+
+# `CREATE INDEX CONCURRENTLY` deadlocks with the instance that waits for the advisory lock.
+MIGRATE = """
+if not db.execute("SELECT FROM version").fetchall():
+    db.execute("CREATE INDEX CONCURRENTLY ON account (email)")
+    db.execute("INSERT INTO version VALUES (1)")
+db.execute("SELECT pg_advisory_unlock(7)")
+"""
+
+INSERT = 'db.execute("INSERT INTO version VALUES (1)")\n'
+
+NAMED_LOCK = """
+import os, pymysql
+port = int(os.environ["MYSQL_PORT"])
+db = pymysql.connect(host="127.0.0.1", port=port, user="root", database="test", autocommit=True)
+db.cursor().execute("SELECT GET_LOCK('a', 0)")
+"""
+
+
+def check(directory, backend, program):
+    """Checks two instances of a program, and returns the result."""
+    (directory / "schema.sql").write_text(SCHEMA)
+    (directory / "program.py").write_text(program)
+    options = ["--on", backend, "--setup=schema.sql", "--format=json"]
+    command = [find_binary(), "run", *options, "--", sys.executable, "program.py"]
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    lines = [json.loads(line) for line in result.stdout.splitlines()]
+    return next(line for line in lines if line["type"] == "case")
+
+
+@pytest.fixture(params=["sim:postgres", "postgres"])
+def backend(request):
+    if request.param == "postgres":
+        request.getfixturevalue("real_server")
+    return request.param
+
+
+def test_closing_the_connection_releases_its_lock(tmp_path, backend):
+    assert check(tmp_path, backend, LOCK + INSERT + "db.close()")["verdict"] == "holds"
+
+
+def test_a_connection_that_only_the_interpreter_closes_leaks_its_lock(tmp_path, backend):
+    assert check(tmp_path, backend, LOCK + INSERT)["property"] == "no leak"
+
+
+def test_the_deadlock_that_has_ended_a_program_is_reported_instead_of_its_lock(tmp_path):
+    result = check(tmp_path, "sim:postgres", LOCK + MIGRATE)
+    assert (result["property"], result["blame"][0]["kind"]) == ("failed", "deadlock")
+
+
+@pytest.mark.long
+def test_a_real_server_reports_the_failure_of_a_program_instead_of_its_lock(tmp_path, real_server):
+    assert check(tmp_path, "postgres", LOCK + MIGRATE)["property"] == "failed"
+
+
+@pytest.mark.long
+def test_a_real_mariadb_lists_a_named_lock_that_is_held_at_the_exit(tmp_path):
+    servers = subprocess.check_output([find_binary(), "servers"], text=True)
+    require(re.search(r"^mariadb +MariaDB \d", servers, re.MULTILINE), "MariaDB is not installed")
+    assert check(tmp_path, "mariadb", NAMED_LOCK)["property"] == "no leak"
