@@ -10,6 +10,7 @@ use rowlock_embedded::{
     DatabaseName, DefaultVersions, Dialect, MariaDbVersion, MySqlVersion, PostgresVersion,
     ServerVersion,
 };
+use rowlock_pipeline::input::expand_paths;
 use rowlock_pipeline::run::{ScheduleFile, Source};
 use rowlock_real::server::{Installed, PostgresServer};
 use rowlock_testing::needs::{needs, needs_version};
@@ -24,10 +25,10 @@ const MYSQL_9_7: ServerVersion = ServerVersion::MySql(MySqlVersion::V9_7);
 const MARIADB_10_11: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V10_11);
 const MARIADB_11_8: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V11_8);
 
-/// Except in a full run, the search of each case of the corpus stops after this many states.
+/// Except in a full run, the search for a counterexample to replay stops after this many states.
 const SAMPLE_STATES: &str = "3000";
 
-/// Except in a full run, one in this many counterexamples is replayed.
+/// Except in a full run, the counterexamples of one in this many files are replayed.
 const SAMPLE_STRIDE: usize = 5;
 
 /// Returns all tests of the command.
@@ -62,10 +63,6 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         replay(MYSQL_9_7),
         replay(MARIADB_10_11),
         replay(ServerVersion::Sqlite),
-        // The replays check the cases of their own versions.
-        Trial::test("commands::mariadb:11.8::verdicts_are_as_expected", || {
-            check_corpus(MARIADB_11_8).map(drop)
-        }),
         mirror(POSTGRES_15),
         mirror(MYSQL_9_7),
         mirror(MARIADB_10_11),
@@ -163,7 +160,8 @@ fn rejects_non_disposable_database() -> TestResult {
 
 /// The violations that `check` finds in the corpus are reproduced on the server, step by step.
 fn replay_confirms_violations(version: ServerVersion) -> TestResult {
-    let schedules = check_corpus(version)?;
+    let stride = if is_full_run() { 1 } else { SAMPLE_STRIDE };
+    let schedules = write_counterexamples(version, stride)?;
     let dialect = version.dialect();
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(&schedules)? {
@@ -185,54 +183,33 @@ fn replay_confirms_violations(version: ServerVersion) -> TestResult {
             paths.push(path);
         }
     }
-    if paths.len() < 17 {
+    if paths.len() < 17_usize.div_ceil(stride) {
         return Err(format!("{} schedules", paths.len()).into());
     }
     paths.sort();
-    let stride = if is_full_run() { 1 } else { SAMPLE_STRIDE };
     let mut replay = vec!["replay", "--on", dialect.name()];
-    replay.extend(paths.iter().step_by(stride).map(String::as_str));
+    replay.extend(paths.iter().map(String::as_str));
     let defaults = DefaultVersions::default().with(version);
     expect_exit(&rowlock_with(defaults, &replay), 0)
 }
 
-/// Checks the corpus's cases for one product, with `version` for those that name none. Returns a
-/// directory with the schedules of the violations.
-fn check_corpus(version: ServerVersion) -> Result<TempDir, Failed> {
+/// Returns a directory with the schedules of the violations in every `stride`th file of the corpus.
+/// They are those of one product, with `version` for the cases that name none.
+///
+/// The verdicts are the subject of `pipeline/tests/catalog.rs`, and are ignored here.
+fn write_counterexamples(version: ServerVersion, stride: usize) -> Result<TempDir, Failed> {
     let directory = TempDir::new()?;
     let target = directory.path().display().to_string();
     let simulator = format!("sim:{}", version.dialect().name());
-    let check = [
-        "check",
-        "scenarios",
-        "--on",
-        &simulator,
-        "--write-schedules",
-        &target,
-    ];
-    let defaults = DefaultVersions::default().with(version);
-    if is_full_run() {
-        expect_exit(&rowlock_with(defaults, &check), 0)?;
-    } else {
-        check_small_cases(defaults, &check)?;
+    let mut check = vec!["check", "--on", &simulator, "--write-schedules", &target];
+    if !is_full_run() {
+        check.extend(["--max-states", SAMPLE_STATES]);
     }
+    let files = expand_paths(&[root().join("scenarios")], &["toml"])?;
+    let files = files.iter().step_by(stride);
+    check.extend(files.filter_map(|file| file.to_str()));
+    rowlock_with(DefaultVersions::default().with(version), &check);
     Ok(directory)
-}
-
-/// Runs `check` with a limit on states. Every case must have its expected verdict, except for the
-/// few that reach the limit.
-fn check_small_cases(defaults: DefaultVersions, check: &[&str]) -> TestResult {
-    let options = ["--max-states", SAMPLE_STATES, "--format", "json"];
-    let output = rowlock_with(defaults, &[check, &options].concat());
-    let code = if output.status.success() { 0 } else { 3 };
-    let mut cases = json_results(&output, code)?;
-    cases.retain(|line| line["type"] == "case");
-    let unmet: Vec<_> = cases.iter().filter(|case| case["met"] != true).collect();
-    for case in &unmet {
-        assert_eq!(case["verdict"], "incomplete", "{case}");
-    }
-    assert!(unmet.len() < cases.len() / 20, "{} incomplete", unmet.len());
-    Ok(())
 }
 
 /// The server has the pinned outcomes of its version, and is chosen for the schedules that record
