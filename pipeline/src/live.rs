@@ -4,8 +4,12 @@ use rowlock_embedded::internals::confirm;
 pub use rowlock_real::server::{Installed, installation_advice, installed};
 pub use rowlock_real::{LiveHarness, Sandbox, Target, sandbox_has_denied};
 use rowlock_scenarios::harness::Harness;
+use rowlock_scenarios::scenario::default_isolation;
 
-use crate::run::Failure;
+use crate::input::default_versions;
+use crate::run::servers::target_for;
+use crate::run::{Case, Failure};
+use crate::{DatabaseName, Dialect};
 
 /// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. The name `postgres`
 /// stands for the URL in the environment variable `ROWLOCK_POSTGRES_URL`, if that is set.
@@ -14,6 +18,16 @@ use crate::run::Failure;
 /// Fails if the name or the URL is invalid. The message never includes a URL.
 pub fn resolve_target(name: &str) -> Result<Target, Failure> {
     confirm::parse_target(name, confirm::postgres_url().as_deref()).map_err(Failure::Usage)
+}
+
+/// Returns the real server of a product on which a counterexample is confirmed, if its case names no
+/// version.
+///
+/// # Errors
+/// Fails if an environment variable has an unknown version or an invalid URL.
+pub fn default_target(dialect: Dialect) -> Result<Target, Failure> {
+    let version = default_versions()?.resolve(DatabaseName::Product(dialect));
+    target_for(&Case::new(version, default_isolation(dialect)), None)
 }
 
 /// Starts or connects to a server, and returns its name and version, such as `PostgreSQL 18.1`.

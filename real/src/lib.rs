@@ -43,3 +43,9 @@ pub use session::LiveSession;
 pub use spec_harness::LiveSpecHarness;
 pub use sqlite::{Journal, SqliteTarget};
 pub use target::{Connector, Target, TargetError};
+
+/// Returns whether this crate, which contains the database client of the claim benchmark, was
+/// compiled with optimization. Without it, a benchmark measures the client instead of the server.
+pub fn is_optimized() -> bool {
+    env!("ROWLOCK_REAL_OPT_LEVEL") != "0"
+}

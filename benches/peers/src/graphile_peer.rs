@@ -46,7 +46,7 @@ impl Library for Graphile {
 
     async fn create_queue(&self, database: &BenchDatabase) -> Result<(), String> {
         // Initializing a worker creates the tables.
-        let pool = open_pool(&database.url(), 1).await?;
+        let pool = open_pool(&database.url()?, 1).await?;
         options(&pool)
             .init()
             .await
@@ -78,7 +78,7 @@ impl Library for Graphile {
     ) -> impl Future<Output = Result<(), String>> + Send + 'static {
         let url = database.url();
         async move {
-            let pool = open_pool(&url, load.batch).await?;
+            let pool = open_pool(&url?, load.batch).await?;
             let shutdown = handler.shutdown.clone();
             let options = options(&pool)
                 .concurrency(1)

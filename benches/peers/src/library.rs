@@ -38,6 +38,7 @@ impl Library for OnJobTable {
         let dialect = database.dialect;
         let url = database.url();
         async move {
+            let url = url?;
             match dialect {
                 Dialect::Postgres => work::<sqlx::Postgres>(library, &url, load, handler).await,
                 _ => work::<sqlx::MySql>(library, &url, load, handler).await,

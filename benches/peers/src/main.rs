@@ -12,7 +12,9 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum, value_parser};
 use rowlock_claims::Dialect;
 use rowlock_claims::claim::ClaimStrategy;
-use rowlock_throughput::{BenchDatabase, Chart, Estimate, Library, Load, Run, strategies, svg};
+use rowlock_throughput::{
+    BenchDatabase, Chart, Estimate, Library, Load, Run, Target, strategies, svg,
+};
 
 use crate::graphile_peer::Graphile;
 use crate::library::OnJobTable::{Rowlock, Ruststream};
@@ -80,9 +82,11 @@ async fn compare(args: &Args) -> Result<(), String> {
             Server::Mysql => Dialect::MySql,
             Server::Mariadb => Dialect::MariaDb,
         };
+        let target = dialect.name().parse::<Target>();
+        let target = target.map_err(|error| error.to_string())?;
         let bench = Bench {
             args,
-            database: BenchDatabase::open(dialect).await?,
+            database: BenchDatabase::open(&target).await?,
             duration: Duration::from_millis(args.duration_ms),
         };
         report.line(&format!(

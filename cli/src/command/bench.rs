@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use rowlock_pipeline::Dialect;
+use rowlock_pipeline::live::default_target;
 use rowlock_pipeline::report::json::SCHEMA;
 use rowlock_pipeline::run::Failure;
 use rowlock_throughput::{
@@ -25,8 +26,8 @@ pub(crate) enum Args {
 /// Measure how fast workers can take jobs from a queue table, with each way of locking them
 ///
 /// To claim a job is to take its row so that no other worker gets it. The strategies for that are
-/// row locks, leases and advisory locks. This command starts a temporary server with durable
-/// commits, and runs the workers of the claim library while a producer keeps the queue filled.
+/// row locks, leases and advisory locks. This command runs the workers of the claim library
+/// while a producer keeps the queue filled. It uses the same server as `--confirm`, with durable commits.
 ///
 /// Each result is a median, followed by its 95% confidence interval. `p50` and `p99` are
 /// percentiles of the time from a job's insertion to its handler, at half of the throughput. For a
@@ -137,13 +138,22 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
             "--queue-size, --repeat, --workers and --batch must be at least 1".to_owned(),
         ));
     }
+    let targets = databases(&args.on)?.into_iter().map(default_target);
+    let targets = targets.collect::<Result<Vec<_>, _>>()?;
+    if !rowlock_throughput::is_optimized() {
+        output.error_line(
+            "warning: Rowlock's database client was built without optimization, so the throughput is \
+             too low; build Rowlock with `--release`, or install it with `cargo install`",
+        );
+    }
     let runtime =
         tokio::runtime::Runtime::new().map_err(|error| Failure::Environment(error.to_string()))?;
     let mut charts = Vec::new();
-    for dialect in databases(&args.on)? {
+    for target in targets {
+        let dialect = target.dialect();
         let environment = |reason: String| Failure::Environment(format!("{dialect}: {reason}"));
         let server = runtime
-            .block_on(BenchDatabase::open(dialect))
+            .block_on(BenchDatabase::open(&target))
             .map_err(environment)?;
         let commit_time = runtime
             .block_on(server.commit_time())

@@ -74,6 +74,11 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
             "rejects_non_disposable_database",
             rejects_non_disposable_database,
         ),
+        on_version(
+            POSTGRES_18,
+            "benchmarks_the_default_version",
+            benchmarks_the_default_version,
+        ),
         long(on_postgres("starts_servers", starts_servers)),
         on_postgres("confirms_both_lock_orders", confirms_both_lock_orders),
     ]
@@ -149,12 +154,31 @@ fn rejects_non_disposable_database() -> TestResult {
     let server = PostgresServer::start()?;
     let socket = server.directory().display().to_string();
     let url = format!("postgres://postgres:s3cret@localhost/postgres?host={socket}");
-    let output = rowlock(&["replay", "cli/tests/cmd/check.in/race.toml", "--on", &url]);
-    expect_exit(&output, 4)?;
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    if !stderr.contains("disposable") || stderr.contains("s3cret") {
-        return Err(stderr.into());
+    let replay = rowlock(&["replay", "cli/tests/cmd/check.in/race.toml", "--on", &url]);
+    let benchmark = crate::rowlock_command()
+        .args(["bench", "claims"])
+        .env("ROWLOCK_POSTGRES_URL", &url)
+        .output()?;
+    for output in [replay, benchmark] {
+        expect_exit(&output, 4)?;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        if !stderr.contains("disposable") || stderr.contains("s3cret") {
+            return Err(stderr.into());
+        }
     }
+    Ok(())
+}
+
+/// The benchmark starts the server that a confirmation would, even if `PATH` has another version.
+fn benchmarks_the_default_version(version: ServerVersion) -> TestResult {
+    let words = "bench claims --workers 1 --batch 1 --queue-size 1 --duration 1ms --repeat 1";
+    let arguments = Vec::from_iter(words.split(' '));
+    let output = rowlock_with(DefaultVersions::default().with(version), &arguments);
+    expect_exit(&output, 0)?;
+    let stdout = String::from_utf8(output.stdout)?;
+    assert!(stdout.starts_with(&format!("{version}.")), "{stdout}");
+    let has_warned = String::from_utf8(output.stderr)?.contains("built without optimization");
+    assert_eq!(has_warned, !rowlock_real::is_optimized());
     Ok(())
 }
 

@@ -1,19 +1,51 @@
-//! Starts a temporary database server, with durable commits, for the claim benchmark.
+//! Provides a database with durable commits for the claim benchmark, usually on a temporary server.
 
 use std::time::{Duration, Instant};
 
 use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
-use rowlock_real::server::{Flavor, MySqlServer, PostgresServer};
-use rowlock_real::{LiveHost, LiveSession, SqliteTarget, private_directory};
+use rowlock_real::server::{MySqlServer, PostgresServer};
+use rowlock_real::{
+    LiveHarness, LiveHost, LiveSession, PostgresTarget, Sandbox, SqliteTarget, Target,
+    private_directory,
+};
 use tempfile::TempDir;
+use tokio::task::spawn_blocking;
 
 use crate::statistics::percentile;
 
-/// A temporary server, which is removed on drop.
+/// The server of a benchmark. A temporary one is removed on drop.
 enum Server {
     Postgres(PostgresServer),
+    ExistingPostgres(Box<PostgresTarget>),
     MySql(MySqlServer),
     Sqlite(TempDir),
+}
+
+impl Server {
+    async fn open(target: &Target) -> Result<Server, String> {
+        let postgres = |version| PostgresServer::start_durable(version).map(Server::Postgres);
+        match target {
+            Target::Postgres => postgres(None).map_err(|e| e.to_string()),
+            Target::PostgresVersion(version) => postgres(Some(version)).map_err(|e| e.to_string()),
+            Target::PostgresUrl(database) => {
+                // A harness refuses a database that is not disposable. It has a runtime of its own.
+                let target = target.clone();
+                let check = spawn_blocking(move || LiveHarness::open(&target).map(drop));
+                let checked = check.await.map_err(|e| e.to_string())?;
+                checked.map_err(|e| e.to_string())?;
+                Ok(Server::ExistingPostgres(database.clone()))
+            }
+            Target::MySql(flavor, version) => {
+                MySqlServer::start_with(*flavor, version.as_deref(), &[], Sandbox::Off)
+                    .map(Server::MySql)
+                    .map_err(|e| e.to_string())
+            }
+            Target::Sqlite(_) => private_directory("bench")
+                .map(Server::Sqlite)
+                .map_err(|e| e.to_string()),
+            _ => Err("the benchmark can use an existing database only on PostgreSQL".to_owned()),
+        }
+    }
 }
 
 /// The database that a benchmark runs against.
@@ -31,28 +63,15 @@ impl std::fmt::Debug for BenchDatabase {
 }
 
 impl BenchDatabase {
-    /// Starts a temporary server for `dialect` and verifies that its commits are durable.
+    /// Starts the temporary server that `target` names, or connects to its existing PostgreSQL database,
+    /// and verifies that commits are durable. The tables `job` and `counter` are replaced.
     ///
     /// # Errors
-    /// Fails if the server does not start or its commits are not durable.
-    pub async fn open(dialect: Dialect) -> Result<BenchDatabase, String> {
-        let server = match dialect {
-            Dialect::Postgres => PostgresServer::start_durable()
-                .map(Server::Postgres)
-                .map_err(|e| e.to_string())?,
-            Dialect::MySql | Dialect::MariaDb => {
-                let flavor = match dialect {
-                    Dialect::MySql => Flavor::MySql,
-                    _ => Flavor::MariaDb,
-                };
-                MySqlServer::start(flavor)
-                    .map(Server::MySql)
-                    .map_err(|e| e.to_string())?
-            }
-            Dialect::Sqlite => private_directory("bench")
-                .map(Server::Sqlite)
-                .map_err(|e| e.to_string())?,
-        };
+    /// Fails if the server does not start, if an existing database is not marked as disposable, or if
+    /// commits are not durable.
+    pub async fn open(target: &Target) -> Result<BenchDatabase, String> {
+        let dialect = target.dialect();
+        let server = Server::open(target).await?;
         let mut database = BenchDatabase {
             dialect,
             server,
@@ -68,6 +87,7 @@ impl BenchDatabase {
             run(&mut admin, "PRAGMA journal_mode = WAL").await?;
         }
         database.check_durability(&mut admin).await?;
+        run(&mut admin, "DROP TABLE IF EXISTS counter").await?;
         run(&mut admin, "CREATE TABLE counter (n INT)").await?;
         run(&mut admin, "INSERT INTO counter VALUES (0)").await?;
         let (sql, product) = match dialect {
@@ -105,8 +125,12 @@ impl BenchDatabase {
     }
 
     /// Returns the URL with which sqlx connects to the database.
-    pub fn url(&self) -> String {
-        match &self.server {
+    ///
+    /// # Errors
+    /// Fails unless the server is a temporary one.
+    pub fn url(&self) -> Result<String, String> {
+        Ok(match &self.server {
+            Server::ExistingPostgres(_) => return Err("the server is not temporary".to_owned()),
             Server::Postgres(server) => {
                 let directory = server.directory().display();
                 format!("postgres:///postgres?user=postgres&port=5432&host={directory}")
@@ -118,13 +142,14 @@ impl BenchDatabase {
             Server::Sqlite(directory) => {
                 format!("sqlite:{}", directory.path().join("bench.db").display())
             }
-        }
+        })
     }
 
     /// Creates a host with the given name. Each worker uses its own.
     pub(crate) fn host(&self, name: &str) -> LiveHost {
         match &self.server {
             Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
+            Server::ExistingPostgres(target) => LiveHost::new(name, (**target).clone()),
             Server::MySql(server) => LiveHost::new(name, server.target().with_database("bench")),
             Server::Sqlite(directory) => {
                 let target = SqliteTarget::file(directory.path().join("bench.db"));

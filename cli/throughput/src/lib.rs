@@ -16,6 +16,7 @@ pub use database::BenchDatabase;
 pub use handler::Handler;
 pub use overhead::Overhead;
 pub use plot::{Chart, svg};
+pub use rowlock_real::{Target, is_optimized};
 pub use run::{Latency, Run};
 pub use statistics::Estimate;
 pub use work::{BuiltIn, Library, Load, claim_jobs, strategies};

@@ -99,13 +99,13 @@ impl PostgresServer {
         PostgresServer::launch(&find(requested)?, TEST_SETTINGS, sandbox)
     }
 
-    /// Starts the preferred installed version with durable commits and autovacuum, as in
-    /// production. Intended for benchmarks.
+    /// Starts an installed version that matches `requested`, or the preferred one, with durable commits
+    /// and autovacuum, as in production. Intended for benchmarks.
     ///
     /// # Errors
     /// Fails if PostgreSQL is not installed or does not start.
-    pub fn start_durable() -> Result<PostgresServer, ServerError> {
-        PostgresServer::launch(&find(None)?, &[], Sandbox::Off)
+    pub fn start_durable(requested: Option<&str>) -> Result<PostgresServer, ServerError> {
+        PostgresServer::launch(&find(requested)?, &[], Sandbox::Off)
     }
 
     /// Like [`start`](Self::start), with `settings` that override the usual ones.
