@@ -213,18 +213,6 @@ impl Answer {
         }
     }
 
-    /// Returns whether an error has ended the program whose exit this is. That is so after an unhandled
-    /// error, and after any failure of a program that has received an error from the database.
-    ///
-    /// The locks that such a program still holds are a consequence of the error, so they are no leak.
-    pub fn is_caused_by_error(&self, has_database_error: bool) -> bool {
-        match self.kind {
-            AnswerKind::Accepted => false,
-            AnswerKind::Refused => has_database_error,
-            AnswerKind::Unhandled => true,
-        }
-    }
-
     /// Adds everything that the process has printed on its standard output.
     #[must_use]
     pub fn with_output(mut self, output: &str) -> Answer {

@@ -26,6 +26,17 @@ if not db.execute("SELECT FROM version").fetchall():
 db.execute("SELECT pg_advisory_unlock(7)")
 """
 
+# The second instance fails without an error of the database, if it has read the table too early.
+FAIL_IN_RACE = """
+db.execute("SELECT pg_advisory_unlock(7)")
+before = db.execute("SELECT count(*) FROM version").fetchone()
+db.execute("SELECT pg_advisory_lock(7)")
+if db.execute("SELECT count(*) FROM version").fetchone() != before:
+    raise SystemExit("the version has changed")
+db.execute("INSERT INTO version VALUES (1)")
+db.close()
+"""
+
 INSERT = 'db.execute("INSERT INTO version VALUES (1)")\n'
 
 NAMED_LOCK = """
@@ -62,6 +73,11 @@ def test_a_connection_that_only_the_interpreter_closes_leaks_its_lock(tmp_path, 
     assert check(tmp_path, backend, LOCK + INSERT)["property"] == "no leak"
 
 
+def test_the_race_that_has_made_a_program_fail_is_reported_instead_of_its_lock(tmp_path, backend):
+    assert check(tmp_path, backend, LOCK + FAIL_IN_RACE)["property"] == "no race"
+
+
+@pytest.mark.long
 def test_the_deadlock_that_has_ended_a_program_is_reported_instead_of_its_lock(tmp_path):
     result = check(tmp_path, "sim:postgres", LOCK + MIGRATE)
     assert (result["property"], result["blame"][0]["kind"]) == ("failed", "deadlock")

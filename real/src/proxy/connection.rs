@@ -149,7 +149,8 @@ pub(crate) struct Connection {
     /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
     /// session would release that, so the caller chooses when it happens.
     pub(crate) awaits_close: bool,
-    /// Whether the program has exited without closing the connection.
+    /// Whether the program has exited without closing the connection, unless that exit is
+    /// [like a crash](rowlock_program::Exit::is_like_crash).
     pub(crate) is_left_open: bool,
     /// Whether the program's interpreter has closed the connection after the program's code had ended.
     /// Its last message then does not count as a close by the program.

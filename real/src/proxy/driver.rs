@@ -88,8 +88,8 @@ pub(crate) struct Reaction {
     pub(crate) data: BTreeMap<ConnectionId, Vec<u8>>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     pub(crate) exit: Option<Exit>,
-    /// The connections that the program's interpreter has closed in its place. See
-    /// [`Instance::open_at_exit`].
+    /// The connections that the program's interpreter has closed after the program's code had ended.
+    /// See [`Instance::open_at_exit`].
     pub(super) open_at_exit: Vec<ConnectionId>,
     /// Everything that the program has printed to standard output since its start. It is empty
     /// unless the program has exited.

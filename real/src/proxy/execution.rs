@@ -508,7 +508,7 @@ impl<'a> Execution<'a> {
 
     /// Closes the session of a connection whose client is gone, as when the server detects the
     /// disconnect. If the program has exited without closing the connection, the server is first asked
-    /// for the session's locks. A session-level lock is a leak, unless an error has ended the program.
+    /// for the session's locks, and a session-level lock is recorded as a leak.
     pub(crate) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
         let actor = self.label(at);
         let choice = Choice::DetectDisconnect(SessionId(at as u8));
@@ -521,10 +521,7 @@ impl<'a> Execution<'a> {
             && backend.query("ROLLBACK", &[]).is_ok()
         {
             connection.status = TransactionStatus::Idle;
-            let process = connection.process;
-            if let Some(resource) = self.database.dbms.held_resource(self, at)?
-                && !self.has_exited_on_error(process)?
-            {
+            if let Some(resource) = self.database.dbms.held_resource(self, at)? {
                 let detail = format!("{actor} has finished but still holds {resource}");
                 self.observations.push(Observation::Leak(detail));
             }
@@ -768,11 +765,9 @@ impl<'a> Execution<'a> {
             PLAIN_COMMANDS.contains(&reply.tag.split(' ').next().unwrap_or(""))
         };
         self.has_locked_table |= !running.result.replies.iter().all(is_plain);
-        if let Some(error) = &running.result.error {
-            let member = &mut self.members[self.connections[at].process];
-            member.has_database_error = true;
-            member.has_lost_connection |= error.class == ErrorClass::ConnectionLost;
-        }
+        let mut errors = running.result.error.iter();
+        self.members[self.connections[at].process].has_lost_connection |=
+            errors.any(|error| error.class == ErrorClass::ConnectionLost);
         let session = SessionId(at as u8);
         let is_victim = is_deadlock_victim(running);
         let event = match running.request.event {

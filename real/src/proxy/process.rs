@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_oracle::Answer;
 use rowlock_program::driver::{Pace, RESPONSE_PATIENCE, horizon};
 use rowlock_program::{Admission, ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
@@ -87,8 +86,6 @@ pub(crate) struct Member {
     pub(crate) is_excused: bool,
     /// Whether the process has been told that one of its connections is lost.
     pub(crate) has_lost_connection: bool,
-    /// Whether a request of the process has failed on the server.
-    pub(super) has_database_error: bool,
     /// The error that has stopped the process's script, because the failed step is configured
     /// neither to continue nor to retry after that error.
     pub(crate) unhandled_error: Option<DbError>,
@@ -117,7 +114,6 @@ impl Member {
             has_crashed: false,
             is_excused: false,
             has_lost_connection: false,
-            has_database_error: false,
             unhandled_error: None,
             events: Arc::default(),
             server: Server::default(),
@@ -378,18 +374,6 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns whether an error has ended the program of a process. See [`Answer::is_caused_by_error`].
-    pub(super) fn has_exited_on_error(&mut self, process: usize) -> Result<bool, Halt> {
-        let member = &self.members[process];
-        let has_database_error = member.has_database_error || member.has_lost_connection;
-        // Reading the log starts the program, if its behavior was replayed from an earlier run.
-        let Some(exit) = member.exit.clone().filter(|exit| *exit != Exit::Success) else {
-            return Ok(false);
-        };
-        let answer = Answer::of_exit(exit.status(), &self.log(process)?, &[]);
-        Ok(answer.is_caused_by_error(has_database_error))
-    }
-
     /// Returns whether a process is waiting for a reply, or has stopped at the lock of a SQLite file.
     pub(crate) fn has_outstanding(&self, process: usize) -> bool {
         self.awaits_server(process) || !self.stops(process).is_empty()
@@ -497,6 +481,10 @@ impl Execution<'_> {
             self.release_reports(process, usize::MAX)?;
         }
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
+        let member = &self.members[process];
+        let is_crash =
+            |exit: &Exit| exit.is_like_crash(member.may_fail, member.has_lost_connection);
+        let has_crashed = reaction.exit.iter().any(is_crash);
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));
         }
@@ -524,7 +512,8 @@ impl Execution<'_> {
             let connection = &mut self.connections[at];
             connection.has_finished |= !reaction.responses.is_empty();
             // The bytes that came with the exit may still turn out to close the connection.
-            connection.is_left_open |= reaction.exit.is_some() && !connection.is_orphan;
+            connection.is_left_open |=
+                reaction.exit.is_some() && !has_crashed && !connection.is_orphan;
             connection.is_closed_by_interpreter |= reaction.open_at_exit.contains(&connection.peer);
             connection.is_orphan |=
                 reaction.exit.is_some() || reaction.closed.contains(&connection.peer);

@@ -64,7 +64,7 @@ pub(super) struct Behavior {
     pub(super) canceled: Vec<usize>,
     /// The sessions that were closed, unless the program exits in this step.
     pub(super) closed: Vec<usize>,
-    /// The sessions that the program has ended itself just before it exits in this step, with
+    /// The sessions that the program has ended itself just before it exits in this step, such as with
     /// PostgreSQL's `Terminate` or MySQL's `COM_QUIT`. They matter only to the check for leaks. Runs
     /// are not compared by them, because a driver's background thread may send that message in one
     /// run, and be too late for it in another.

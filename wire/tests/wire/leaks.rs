@@ -59,28 +59,29 @@ fn a_named_lock_of_mysql_is_a_leak_unless_the_program_closes_its_connection() {
     assert_eq!(violation(mysql(), exiting).unwrap(), "no leak");
 }
 
-/// Returns an HTTP server whose request takes a lock. It closes the connection with its response if
-/// it has no pool, and otherwise once the connection has been idle for 10 s.
-fn locking_server<const HAS_POOL: bool>() -> Box<dyn Driven> {
+/// Returns an HTTP server whose request takes a lock. It closes the connection `DELAY_MS` milliseconds
+/// after its response.
+fn locking_server<const DELAY_MS: u64>() -> Box<dyn Driven> {
     Scripted::start(|program, event| match event {
         Event::Start => program.listen(),
         Event::Request => program.connect(),
         Event::Connected => program.send("lock", LOCK),
         Event::Reply(_) => {
             program.respond();
-            program.set_timeout("idle", Duration::from_secs(10));
-            if !HAS_POOL {
-                program.close();
-            }
+            program.set_timeout("close", Duration::from_millis(DELAY_MS));
         }
-        Event::Timer(_) if HAS_POOL => program.close(),
-        Event::Timer(_) => {}
+        Event::Timer(_) => program.close(),
     })
 }
 
 #[test]
 fn a_lock_on_a_pooled_connection_is_a_leak_although_a_timer_closes_that_connection() {
-    let pooling = server(locking_server::<true>);
+    let pooling = server(locking_server::<10_000>);
     assert_eq!(violation(engine(), pooling).unwrap(), "no leak");
-    assert_eq!(violation(engine(), server(locking_server::<false>)), None);
+}
+
+#[test]
+fn a_request_may_close_its_connection_shortly_after_its_response() {
+    assert_eq!(violation(engine(), server(locking_server::<0>)), None);
+    assert_eq!(violation(engine(), server(locking_server::<50>)), None);
 }

@@ -277,15 +277,6 @@ fn calls_with_an_equal_idempotency_key_count_once() {
 }
 
 #[test]
-fn a_deliberate_failure_is_caused_by_an_error_only_after_an_error_of_the_database() {
-    let exit = |status, output| Answer::of_exit(Ok(status), output, &[]);
-    assert!(exit(1, "Traceback (most recent call last):").is_caused_by_error(false));
-    assert!(exit(1, "migration failed").is_caused_by_error(true));
-    assert!(!exit(1, "nothing to do").is_caused_by_error(false));
-    assert!(!exit(0, "").is_caused_by_error(true));
-}
-
-#[test]
 fn an_exit_is_unhandled_if_it_shows_a_stack_trace_or_a_database_error() {
     let kind = |status, output| Answer::of_exit(Ok(status), output, &["no such row".into()]).kind;
     for output in [

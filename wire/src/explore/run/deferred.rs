@@ -12,7 +12,7 @@ use rowlock_program::Exit;
 
 use super::{Behavior, Run, Waking};
 use crate::explore::stop::{ProgramLimits, Stop};
-use crate::explore::tokens::Tokens;
+use crate::explore::tokens::{SECOND, Tokens};
 
 /// The reactions of a server to its timers since its last response.
 #[derive(Default)]
@@ -28,6 +28,11 @@ pub(super) struct Deferred {
 /// The number of timers with new work after which a server that has sent its last response is
 /// stopped anyway.
 const ROUNDS_MAX: usize = 16;
+
+/// The time after a server's last response in which a close still counts as a part of the request, in
+/// microseconds. A later close is taken for that of a pool, which keeps its idle connections for 10 s
+/// or more by default. Until then, other requests wait for any lock that was left on the connection.
+const CLOSING_TIME_MAX: i64 = SECOND;
 
 impl Run {
     /// Returns whether the program is a server that has responded and has no statement outstanding.
@@ -54,11 +59,15 @@ impl Run {
         }
         let active = self.active.clone();
         let mut closed = Vec::new();
+        let mut closed_by_request = Vec::new();
         let mut slept = 0;
         let work = loop {
             let mut next = self.expire_timers(limits)?;
-            closed.append(&mut next.closed);
             slept += next.waking.micros();
+            if slept <= CLOSING_TIME_MAX {
+                closed_by_request.extend(&next.closed);
+            }
+            closed.append(&mut next.closed);
             last.leaves_timer |= next.leaves_timer;
             last.has_late_timer |= next.has_late_timer;
             let is_quiet =
@@ -93,9 +102,8 @@ impl Run {
                 return Ok(last);
             }
         }
-        // The sessions that the timers have closed stay open. A pool closes its idle connections in
-        // that way, and until then, other requests wait for any lock that was left on one.
         Ok(Behavior {
+            ended_before_exit: closed_by_request,
             exit: Some(Exit::Success),
             next_timer: None,
             slept: Duration::ZERO,
