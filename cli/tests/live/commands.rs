@@ -232,7 +232,11 @@ fn write_counterexamples(version: ServerVersion, stride: usize) -> Result<TempDi
     let files = expand_paths(&[root().join("scenarios")], &["toml"])?;
     let files = files.iter().step_by(stride);
     check.extend(files.filter_map(|file| file.to_str()));
-    rowlock_with(DefaultVersions::default().with(version), &check);
+    let output = rowlock_with(DefaultVersions::default().with(version), &check);
+    // These are the exit codes for an unexpected violation, and for a search that has reached its limit.
+    if !matches!(output.status.code(), Some(1 | 3)) {
+        expect_exit(&output, 0)?;
+    }
     Ok(directory)
 }
 
