@@ -28,6 +28,7 @@ pub(crate) enum Args {
 /// To claim a job is to take its row so that no other worker gets it. The strategies for that are
 /// row locks, leases and advisory locks. This command runs the workers of the claim library
 /// while a producer keeps the queue filled. It uses the same server as `--confirm`, with durable commits.
+/// If ROWLOCK_POSTGRES_URL names a disposable database, its tables `job` and `counter` are replaced.
 ///
 /// Each result is a median, followed by its 95% confidence interval. `p50` and `p99` are
 /// percentiles of the time from a job's insertion to its handler, at half of the throughput. For a

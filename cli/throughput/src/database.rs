@@ -113,9 +113,17 @@ impl BenchDatabase {
         let result = run(admin, sql).await?;
         match result.scalar() {
             Some(value) if value.to_string() == durable => Ok(()),
-            other => Err(format!(
-                "{sql} returned {other:?}, expected {durable}: commits would not be durable"
-            )),
+            other => {
+                let advice = match self.server {
+                    Server::ExistingPostgres(_) => {
+                        "; unset ROWLOCK_POSTGRES_URL to use a temporary server"
+                    }
+                    _ => "",
+                };
+                Err(format!(
+                    "{sql} returned {other:?}, expected {durable}: commits would not be durable{advice}"
+                ))
+            }
         }
     }
 
