@@ -9,8 +9,11 @@ mod place;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use crate::Isolation;
 use crate::call_stack::StackFrame;
 use crate::cause::Change;
 use crate::finding::{Finding, FindingKind, Subject};
@@ -124,6 +127,35 @@ impl Violation {
     /// as a stale read and the write that relied on it.
     pub fn has_cause(&self) -> bool {
         self.blame.iter().any(Blame::is_cause)
+    }
+
+    /// Returns the isolation level at which the server ran the statement that `event` sends or
+    /// continues, if the trace shows it.
+    pub fn level_at(&self, event: usize) -> Option<Isolation> {
+        let levels = &self.trace.as_ref()?.levels;
+        let events = &self.schedule.events;
+        let actor = &events.get(event)?.actor;
+        let is_own = |at: &usize| events[*at].actor == *actor;
+        let sends = |at: &usize| events[*at].statement.is_some();
+        // A statement that waits, for a lock or for a pooler, spans several events of its session.
+        let start = (0..=event).filter(is_own).rfind(sends)?;
+        let rest = (start + 1..events.len()).filter(is_own);
+        let mut steps = std::iter::once(start).chain(rest.take_while(|at| !sends(at)));
+        steps.find_map(|at| levels.get(&at).copied())
+    }
+
+    /// Returns the isolation levels of the blamed statements, and of the writes that made them stale.
+    /// If no statement is blamed, the levels are those of the [relevant events](Self::relevant_events).
+    pub fn blamed_levels(&self) -> BTreeSet<Isolation> {
+        let mut events = Vec::new();
+        for blame in &self.blame {
+            events.extend([blame.check.event, blame.act.event]);
+            events.extend(blame.interference.as_ref().map(|change| change.step));
+        }
+        if events.is_empty() {
+            events.clone_from(&self.relevant_events);
+        }
+        events.iter().filter_map(|at| self.level_at(*at)).collect()
     }
 
     /// Returns whether this violation makes it unnecessary to report `other`, which must come from

@@ -104,6 +104,12 @@ impl Isolation {
             Isolation::Serializable => "serializable",
         }
     }
+
+    /// Returns the level that the value of a server's setting names, such as `read committed` on
+    /// PostgreSQL or `READ-COMMITTED` on MySQL.
+    pub fn of_setting(value: &str) -> Option<Isolation> {
+        value.to_ascii_lowercase().replace('-', " ").parse().ok()
+    }
 }
 
 impl fmt::Display for Isolation {

@@ -3,10 +3,11 @@
 //! Nothing here influences the verdict of a search. Values and names are already formatted as the
 //! server would print them, so a report needs no knowledge of a particular engine.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::Isolation;
 use crate::cause::{Cause, Fact, LockFate};
 use crate::schedule::SessionId;
 use crate::table_lock::TableLockMode;
@@ -32,6 +33,9 @@ pub struct Trace {
     /// Their statements write no table that another session uses, and use no table that another
     /// session writes. Only a search on a real server fills this in.
     pub independent_steps: Vec<usize>,
+    /// The isolation level at which the server ran a query or a write, by the index of the step in
+    /// which it did so. It is empty for SQLite.
+    pub levels: BTreeMap<usize, Isolation>,
     /// Why the run violates its property. It is empty if the trace comes from replaying a given
     /// schedule instead of from a search.
     pub cause: Cause,

@@ -4,6 +4,7 @@
 //! The functions find quoted tokens, comments and statement boundaries. [`Statement`] finds the
 //! command of a statement, the tables that it writes, and its clauses.
 
+mod isolation;
 mod name;
 mod pending;
 mod statement;
@@ -15,6 +16,7 @@ mod write;
 
 use std::ops::Range;
 
+pub use isolation::LevelChoice;
 pub use name::{TableName, fold, is_named};
 pub use pending::PendingWrites;
 pub use statement::Statement;

@@ -47,6 +47,13 @@ pub(super) fn isolation_sql(level: Isolation) -> String {
     format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", level.name())
 }
 
+/// Asks a session for its default isolation level.
+pub(super) fn default_level(backend: &mut DbSession) -> Result<Option<Isolation>, DbError> {
+    let rows = backend.query(ISOLATION_QUERY, &[])?.rows;
+    let value = rows.first().map(|row| row[1].to_string());
+    Ok(value.as_deref().and_then(Isolation::of_setting))
+}
+
 /// The MySQL-specific state of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
@@ -252,10 +259,7 @@ impl Session {
         last: Isolation,
         new: Isolation,
     ) -> Result<(), DbError> {
-        let rows = backend.query(ISOLATION_QUERY, &[])?.rows;
-        let current = rows.first().map(|row| row[1].to_string().replace('-', " "));
-        self.has_own_isolation |=
-            current.is_some_and(|name| !name.eq_ignore_ascii_case(last.name()));
+        self.has_own_isolation |= default_level(backend)?.is_some_and(|level| level != last);
         self.isolation_sql = isolation_sql(new);
         if !self.has_own_isolation {
             backend.query(&self.isolation_sql, &[])?;

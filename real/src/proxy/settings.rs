@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rowlock_model::sql_text::{self, Statement, Token, Verb};
-use rowlock_model::{Dialect, Value};
+use rowlock_model::{Dialect, Isolation, Value};
 use rowlock_scenarios::replay::deadlines::{PlannedSql, Timeouts};
 
 /// The settings whose value is an isolation level.
@@ -156,11 +156,11 @@ impl Settings {
     /// Records that the session may use the isolation level with this name. If `level` is not a
     /// known name, the session is assumed to use any level.
     fn use_level(&mut self, level: &str) {
-        match &*level.to_ascii_lowercase().replace('-', " ") {
-            "read committed" => {}
-            "read uncommitted" => self.may_exceed_snapshots = true,
-            "repeatable read" => self.may_keep_snapshot = true,
-            _ => {
+        match Isolation::of_setting(level) {
+            Some(Isolation::ReadCommitted) => {}
+            Some(Isolation::ReadUncommitted) => self.may_exceed_snapshots = true,
+            Some(Isolation::RepeatableRead) => self.may_keep_snapshot = true,
+            Some(Isolation::Serializable) | None => {
                 self.may_keep_snapshot = true;
                 self.may_exceed_snapshots = true;
             }

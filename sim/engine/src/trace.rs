@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Row, Value};
+use rowlock_model::{Isolation, Row, Value};
 
 /// The predicate of a scan as a function of the rows of one table, with all other inputs bound.
 #[derive(Clone)]
@@ -151,6 +151,8 @@ pub enum TraceEvent {
     Prepared(SessionId),
     /// The request started later than it was sent, at this time in microseconds since 1970.
     Started(i64),
+    /// The session runs a query or a write at this isolation level.
+    RunsAt(Isolation),
     /// The pooler assigned the server connection with this zero-based index.
     Routed(u8),
     /// The session drew random values. Holds the number of earlier draws.
@@ -263,6 +265,14 @@ impl Tracer {
         self.writes += u64::from(matches!(event, TraceEvent::Committed(Some(_))));
         if self.level != TraceLevel::Off {
             self.events.push((session, event));
+        }
+    }
+
+    /// Records the isolation level of the statement that a session runs, if rows are being traced.
+    #[inline]
+    pub fn push_level(&mut self, session: SessionId, level: Isolation) {
+        if self.traces_rows() {
+            self.push(session, TraceEvent::RunsAt(level));
         }
     }
 

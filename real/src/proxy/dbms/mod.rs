@@ -133,6 +133,10 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Asks a connection in which database and schemas it looks for tables.
     fn place(&self, connection: &mut Connection) -> Option<Place>;
 
+    /// Asks a connection for its isolation level. PostgreSQL reports that of the open transaction,
+    /// if there is one. MySQL and MariaDB always report the default of the session.
+    fn isolation(&self, connection: &mut Connection) -> Option<Isolation>;
+
     /// Ends the server session `backend`, which the caller has removed from the connection `at`,
     /// and waits until its locks are released.
     fn close(&self, run: &mut Execution<'_>, at: usize, backend: DbSession) -> Result<(), Halt>;

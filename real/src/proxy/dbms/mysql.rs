@@ -16,7 +16,7 @@ use crate::harness::mysql::MySqlHarness;
 use crate::mysql::MySqlTarget;
 use crate::proxy::connection::Connection;
 use crate::proxy::execution::Execution;
-use crate::proxy::mysql::{Session, isolation_sql, mentions_lock};
+use crate::proxy::mysql::{Session, default_level, isolation_sql, mentions_lock};
 use crate::proxy::{Database, Halt, Place, dump};
 use crate::session::LiveSession;
 
@@ -248,6 +248,10 @@ impl Dbms for MySql {
             database: name.filter(|name| self.target(None).database() != Some(name)),
             ..Place::default()
         })
+    }
+
+    fn isolation(&self, connection: &mut Connection) -> Option<Isolation> {
+        default_level(connection.backend.as_mut()?).ok()?
     }
 
     /// Ends the session with `KILL`. After a normal disconnect, the server would close the

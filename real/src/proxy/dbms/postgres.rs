@@ -282,6 +282,11 @@ impl Dbms for Postgres {
         Some(place)
     }
 
+    fn isolation(&self, connection: &mut Connection) -> Option<Isolation> {
+        let rows = connection.query_hidden("SHOW transaction_isolation").ok()?;
+        Isolation::of_setting(&rows.concat().pop()?)
+    }
+
     /// Ends a session. If the client is an HTTP server that was started before the run, the session
     /// is instead reset and kept for reuse, as a connection pooler would do. A new backend would
     /// spend most of its time on filling its caches.

@@ -311,6 +311,10 @@ impl Dbms for Sqlite {
         None
     }
 
+    fn isolation(&self, _: &mut Connection) -> Option<Isolation> {
+        None
+    }
+
     fn close(&self, _: &mut Execution<'_>, _: usize, _: DbSession) -> Result<(), Halt> {
         no_server().map_err(Halt::invalid)
     }

@@ -13,13 +13,13 @@ mod tables;
 mod timeouts;
 mod windows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::TraceEvent;
-use rowlock_model::Guarantee;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{Guarantee, Isolation};
 
 use self::cause::{Accesses, Derivation, Evidence, PropertyInput, RoutineLog, Server, SideEffects};
 pub(crate) use self::cause::{InnerBlame, start_of};
@@ -57,6 +57,8 @@ pub struct Recorder {
     /// The indexes of the steps that start a statement which uses no user table, sequence or lock,
     /// such as one that only reads a setting. They become [`Trace::local_steps`].
     local_steps: Vec<usize>,
+    /// See [`Trace::levels`].
+    levels: BTreeMap<usize, Isolation>,
     routines: RoutineLog,
     pub(crate) side_effects: SideEffects,
     /// The explorer's state before each step, if a violation is to be explained.
@@ -78,6 +80,7 @@ impl Recorder {
                 TraceEvent::Cascade(cascade) => {
                     self.side_effects.cascades.push((step, cascade.clone()));
                 }
+                TraceEvent::RunsAt(level) => _ = self.levels.entry(step).or_insert(*level),
                 TraceEvent::Routed(index) => self.side_effects.routes.push((step, *index)),
                 TraceEvent::Untraced(_) => self.is_history_incomplete = true,
                 TraceEvent::Deadlock(state) => self.deadlock = Some(ServerState::clone(state)),
@@ -138,6 +141,7 @@ impl Recorder {
             sessions,
             states: self.states,
             local_steps: self.local_steps,
+            levels: self.levels,
             ..Trace::default()
         };
         tables.remove_untouched(&mut trace.states, &self.accessed_tables);

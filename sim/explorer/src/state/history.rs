@@ -395,6 +395,7 @@ impl HistoryState {
             }
             TraceEvent::ImplicitCommit
             | TraceEvent::Started(_)
+            | TraceEvent::RunsAt(_)
             | TraceEvent::Routed(_)
             | TraceEvent::RandomDraw(_)
             | TraceEvent::Cascade(_)

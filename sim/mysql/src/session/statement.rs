@@ -506,6 +506,8 @@ impl MySql {
         }
         if !journal.resumed && journal.caller_context.is_none() {
             self.open_transaction(session);
+            let level = self.store.session(session).level;
+            self.store.world.trace.push_level(session, level);
         }
         let state = self.store.session(session);
         let writes = planned.info.writes || planned.locks_exclusively;

@@ -732,6 +732,7 @@ impl Postgres {
         session: SessionId,
         modes: TransactionModes,
     ) -> Result<Snapshot, Interrupt> {
+        self.store.world.trace.push_level(session, modes.isolation);
         let keeps = matches!(
             modes.isolation,
             Isolation::RepeatableRead | Isolation::Serializable

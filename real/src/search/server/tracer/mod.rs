@@ -9,6 +9,7 @@
 //! also lists its table locks (see `table_locks`). Anything that these experiments cannot determine
 //! is omitted from the explanation.
 
+mod levels;
 mod locks;
 mod rows;
 mod table_locks;
@@ -19,13 +20,16 @@ use std::time::Duration;
 
 use rowlock_model::inspection::{LockEntry, ServerState, TableState, Trace};
 use rowlock_model::observed::{Observed, ObservedInput, RowChange};
-use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
+use rowlock_model::schedule::{Event, ProtocolStep, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
-use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Property, Row, Value, sql_text};
+use rowlock_model::{
+    BatchResult, Dialect, ErrorClass, Guarantee, Isolation, Property, Row, Value, sql_text,
+};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
+use self::levels::SessionLevel;
 use super::accesses::Analysis;
 use crate::client::DbSession;
 use crate::halt::{Interrupt, check_interrupt};
@@ -59,6 +63,8 @@ struct Sent {
     /// [`Request::standalone`].
     standalone: Vec<u8>,
     reach: Reach,
+    /// The isolation level at which the statement runs, if it is known.
+    level: Option<Isolation>,
     result: BatchResult,
     has_matched: bool,
     /// The index, in [`Tracer::snapshots`], of the latest committed state that the statement can
@@ -101,6 +107,8 @@ pub(super) struct Tracer {
     analysis: Arc<Analysis>,
     dialect: Dialect,
     sent: Vec<Sent>,
+    /// The isolation level of each session, by the index of its connection.
+    levels: BTreeMap<usize, SessionLevel>,
     /// Sessions that each keep a snapshot of the database open: one of the initial state, and one
     /// after each commit that has written. The list is emptied if a snapshot cannot be taken, if
     /// there are too many, or if a statement of the run would wait for them.
@@ -230,6 +238,7 @@ impl Execution<'_> {
             analysis,
             dialect,
             sent: Vec::new(),
+            levels: BTreeMap::new(),
             snapshots: Vec::from_iter(open_snapshot(self.database)),
             seen: 0,
             reports: Vec::new(),
@@ -314,6 +323,7 @@ impl Listener for Tracer {
         if waits_for_snapshots(&statement.sql, self.dialect) {
             self.snapshots.clear();
         }
+        let level = self.read_level(run, at, statement);
         self.sent.push(Sent {
             connection: at,
             start,
@@ -321,6 +331,7 @@ impl Listener for Tracer {
             statement: statement.clone(),
             standalone: request.standalone.clone(),
             reach: self.analysis.reach(&statement.sql),
+            level,
             result: BatchResult::default(),
             has_matched: false,
             snapshot: 0,
@@ -385,6 +396,28 @@ impl Listener for Tracer {
 }
 
 impl Tracer {
+    /// Returns the isolation level at which the connection `at` is about to run `statement`.
+    fn read_level(
+        &mut self,
+        run: &mut Execution<'_>,
+        at: usize,
+        statement: &Statement,
+    ) -> Option<Isolation> {
+        if statement.is(ProtocolStep::Reset) {
+            self.levels.remove(&at);
+            return None;
+        }
+        let connection = &mut run.connections[at];
+        // Between the parts of a pipeline, the status of the transaction is out of date, and a query
+        // of the proxy would end an implicit transaction.
+        let is_in_pipeline = connection.withholds_output;
+        let is_idle = connection.is_idle() && !is_in_pipeline;
+        let can_ask = connection.is_ready() && !is_in_pipeline;
+        let ask = || can_ask.then(|| run.database.dbms.isolation(connection))?;
+        let session = self.levels.entry(at).or_default();
+        session.of_request(&statement.sql, self.dialect, is_idle, ask)
+    }
+
     /// Reads the current table locks, and stores them as the state after the first `steps` steps of
     /// the run. Does nothing except on PostgreSQL.
     fn read_table_locks(&mut self, run: &mut Execution<'_>, steps: usize) {
@@ -554,7 +587,10 @@ impl Tracer {
         let is_independent =
             |sent: &&Sent| is_known && !sent.reach.read.is_empty() && !self.has_conflict(sent);
         let independent = self.sent.iter().filter(is_independent);
+        let on_data = self.sent.iter().filter(|sent| !is_local(sent));
+        let levels = on_data.filter_map(|sent| Some((sent.start, sent.level?)));
         let trace = Trace {
+            levels: levels.collect(),
             states: self.lock_states(events),
             local_steps: local.into_iter().collect(),
             independent_steps: independent.map(|sent| sent.start).collect(),
