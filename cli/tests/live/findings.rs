@@ -23,6 +23,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         trial("explains", Dialect::Postgres, explains),
         long(trial("fixes", Dialect::Postgres, fixes)),
         trial("judges", Dialect::Postgres, judges),
+        trial("asks_for_the_level", Dialect::Postgres, asks_for_the_level),
         long(trial("explains", Dialect::MySql, explains)),
         long(trial("fixes", Dialect::MySql, fixes)),
         trial("judges", Dialect::MySql, judges),
@@ -210,6 +211,38 @@ fn judges(database: &str) -> Result<(), Failed> {
     for (case, verdict) in lines.iter().zip(verdicts) {
         assert_eq!(case["verdict"], verdict, "{case}");
     }
+    Ok(())
+}
+
+/// No step of a run shows the statement of `connect`, so only the server can tell the level.
+fn asks_for_the_level(database: &str) -> Result<(), Failed> {
+    let scenarios = [format!(
+        r#"
+        title = "One badge"
+        databases = ["{database}"]
+        {NO_RACE}
+        setup = "CREATE TABLE badge (owner int)"
+        [[process]]
+        name = "user"
+        count = 2
+        connect = "SET default_transaction_isolation = 'repeatable read'"
+        step = [
+            {{ sql = "BEGIN" }},
+            {{ name = "count", sql = "SELECT count(*) AS n FROM badge" }},
+            {{ when = "count.n == 0", sql = "INSERT INTO badge VALUES (7)" }},
+            {{ sql = "COMMIT" }},
+        ]"#
+    )];
+    let (lines, _) = check(&scenarios, &["--on", database, "--fixes=always"], 1)?;
+    let fixes = lines.iter().find(|line| line["type"] == "fixes");
+    let fixes = fixes.ok_or("no fix was tried")?;
+    assert_eq!(fixes["isolation"], "read committed", "{fixes}");
+    assert_eq!(
+        fixes["unchecked"]["snapshot_level"], "repeatable read",
+        "{fixes}"
+    );
+    let begin = &fixes["found"][0]["statements"][0]["new_sql"];
+    assert_eq!(begin, "BEGIN ISOLATION LEVEL SERIALIZABLE", "{fixes}");
     Ok(())
 }
 

@@ -105,9 +105,6 @@ impl<'a> Deriver<'a> {
             all.extend(lock(Self::lock_first_query));
             all.extend(lock(Self::lock_range));
         }
-        let levels = levels
-            .into_iter()
-            .map(|level| Candidate::of(Change::Isolation { level }));
         let mut all = Vec::from_iter(all.into_iter().flatten().chain(levels));
         all.dedup();
         all
@@ -222,7 +219,7 @@ impl<'a> Deriver<'a> {
         let mut edits: Vec<Edit> = Vec::new();
         for edit in all {
             let is_known = |known: &Edit| {
-                let sent = Statement::parse(&edit.site.sql, self.case.database);
+                let sent = Statement::batch(&edit.site.sql, self.case.database).next();
                 sent.is_some_and(|sent| known.site.matches(edit.site.step(), &sent))
             };
             if !edits.iter().any(is_known) {
@@ -258,6 +255,7 @@ impl<'a> Deriver<'a> {
             begins: false,
             encloses: false,
             may_deadlock_on_gaps: false,
+            admits_new_rows: false,
         }
     }
 
@@ -310,14 +308,15 @@ impl<'a> Deriver<'a> {
     /// can hold the same gap, and each then blocks the other's insert. That is possible if the lock
     /// is meant to keep out new rows, or if the process goes on to insert into the table.
     fn may_deadlock_on_gaps(&self, span: Span<'a>) -> bool {
-        let mut levels = self.case.processes.iter().map(|process| process.isolation);
+        let history = self.history;
+        let mut levels = history.alike(span.check).map(|sent| history.level(sent));
         let locks_gaps = self.case.database != Dialect::Postgres
             && levels.any(|level| level >= Isolation::RepeatableRead)
             && !self.has_found_by_key(span.check, span.table);
         if !locks_gaps {
             return false;
         }
-        let inserts = self.history.following(span.check).iter().any(|statement| {
+        let inserts = history.following(span.check).iter().any(|statement| {
             let mut writes = statement.writes().into_iter();
             writes.any(|write| write.verb == Verb::Insert && write.table.matches(&span.table.name))
         });
@@ -372,12 +371,18 @@ impl<'a> Deriver<'a> {
     /// Unlike PostgreSQL, InnoDB locks the rows that an aggregate reads. At REPEATABLE READ and
     /// above, it also locks the gaps that a query has searched, which blocks inserts (MySQL manual,
     /// "InnoDB Locking").
+    ///
+    /// If the code itself has chosen a lower level, the locks on the existing rows may still make the
+    /// processes take turns. The lock is then tried too, and the fix states that limit.
     fn lock_range(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let is_enough = span.interference == Some(ChangeKind::Delete)
-            || span.check.process.isolation >= Isolation::RepeatableRead;
-        let applies =
-            self.case.database != Dialect::Postgres && is_enough && !span.has_stale_rows();
-        applies.then(|| self.lock_check(span))?
+            || self.history.level(span.check) >= Isolation::RepeatableRead;
+        let applies = self.case.database != Dialect::Postgres
+            && (is_enough || span.check.process.isolation >= Isolation::RepeatableRead)
+            && !span.has_stale_rows();
+        let (change, mut edit) = applies.then(|| self.lock_check(span))??;
+        edit.admits_new_rows = !is_enough;
+        Some((change, edit))
     }
 
     /// Makes the read take an exclusive lock with `FOR UPDATE` if the later statement writes the
@@ -625,10 +630,13 @@ impl<'a> Deriver<'a> {
         unique_index(&check.statement, check.args, table, &evidence).map(Candidate::of)
     }
 
-    /// Returns the higher isolation levels to try as fixes. There are none unless a level can help,
+    /// Returns the candidates that raise an isolation level. There are none unless a level can help,
     /// which requires among other things that each blamed read is in the same transaction as the
     /// write that relies on it.
-    fn levels(&self, spans: &[Span<'_>]) -> Vec<Isolation> {
+    ///
+    /// Each level is tried first where the blamed statements get theirs, and then everywhere, because
+    /// PostgreSQL's SERIALIZABLE protects a transaction only from others at that level.
+    fn levels(&self, spans: &[Span<'a>]) -> Vec<Candidate> {
         let is_atomic = |Span { check, act, .. }: &Span<'_>| {
             check.event == act.event
                 || (check.transaction.is_some() && check.transaction == act.transaction)
@@ -638,11 +646,60 @@ impl<'a> Deriver<'a> {
             && spans.iter().all(is_atomic)
             && self.history.may_have_overlap(self.case)
             && !self.may_involve_schema_change(spans);
-        let lowest = self.case.processes.iter().map(|p| p.isolation).min();
-        let levels = [Isolation::RepeatableRead, Isolation::Serializable].into_iter();
-        levels
-            .filter(|level| applies && Some(*level) > lowest)
-            .collect()
+        if !applies {
+            return Vec::new();
+        }
+        let history = self.history;
+        let blamed = Vec::from_iter(spans.iter().map(|span| span.check));
+        let uses_rows = |sent: &&Sent<'_>| {
+            history.violation.level_at(sent.event).is_some()
+                || sent.parts().any(|part| part.verb() != Verb::Other)
+        };
+        let mut all = blamed.clone();
+        all.extend(history.all().filter(uses_rows));
+        // The history has no statements of actors, nor of processes that have not started.
+        let unseen = self.case.processes.iter().filter(|process| {
+            let mut senders = all.iter().map(|sent| &sent.process.group);
+            !senders.any(|group| *group == process.group)
+        });
+        let lowest_unseen = unseen.map(|process| process.isolation).min();
+        let candidates = [Isolation::RepeatableRead, Isolation::Serializable].map(|level| {
+            let changes_default = lowest_unseen.is_some_and(|lowest| lowest < level);
+            [
+                self.raise(&blamed, level, false),
+                self.raise(&all, level, changes_default),
+            ]
+        });
+        candidates.into_iter().flatten().flatten().collect()
+    }
+
+    /// Returns the candidate that makes `statements` run at `level` or above, or `None` if it would
+    /// change nothing. With `changes_default`, it sets the default even if none of them uses that.
+    fn raise(
+        &self,
+        statements: &[&Sent<'a>],
+        level: Isolation,
+        mut changes_default: bool,
+    ) -> Option<Candidate> {
+        let history = self.history;
+        let mut edits = Vec::new();
+        for sent in statements.iter().filter(|sent| history.level(sent) < level) {
+            let Some(origin) = history.level_origin(sent) else {
+                changes_default = true;
+                continue;
+            };
+            let mut edit = self.edit(origin, Action::RaiseLevel(level));
+            // The line is then that of a query, and has nothing to do with the level.
+            if history.is_implicit(origin) {
+                edit.sender.locations.clear();
+            }
+            edits.push(edit);
+        }
+        let change = Change::Isolation {
+            level,
+            changes_default,
+        };
+        (changes_default || !edits.is_empty()).then(|| self.candidate(change, edits.into_iter()))
     }
 
     /// Returns whether a schema change in the counterexample may be the cause of the violation.

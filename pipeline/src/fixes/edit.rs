@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::rewrite::Rewrite;
 use rowlock_model::sql_text::Statement;
-use rowlock_model::{Dialect, Value};
+use rowlock_model::{Dialect, Isolation, Value};
 use rowlock_reports::fixes::{Change, ChangedStatement, Sender};
 
+use super::level::with_level;
 use super::lookup::Lookup;
 use super::statement::{
     is_row_query, literal, missing_lock, pattern, with_lock, with_locked_subqueries, with_order,
@@ -34,6 +35,8 @@ pub(super) struct Edit {
     /// Whether the edit makes InnoDB lock gaps between index entries, on which two transactions
     /// can deadlock even if they work on different values.
     pub(super) may_deadlock_on_gaps: bool,
+    /// See [`ChangedStatement::admits_new_rows`].
+    pub(super) admits_new_rows: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +56,8 @@ pub(super) enum Action {
         column: String,
     },
     Order(String),
+    /// Makes a statement such as `BEGIN` or `SET TRANSACTION` choose this isolation level.
+    RaiseLevel(Isolation),
     /// Runs the listed statements before the edited one, and the optional statement
     /// [after](Rewrite::after) it.
     Surround(Vec<String>, Option<&'static str>),
@@ -125,6 +130,9 @@ impl Edit {
                 rewrite.before = vec![sql];
             }
             Action::Order(key) => rewrite.sql = Some(with_order(statement, key)?),
+            Action::RaiseLevel(level) => {
+                rewrite.sql = Some(with_level(statement.source(), statement.dialect(), *level)?);
+            }
             Action::Surround(before, after) => {
                 rewrite.before.clone_from(before);
                 rewrite.after = *after;
@@ -136,7 +144,7 @@ impl Edit {
 }
 
 impl Candidate {
-    /// Creates a candidate that edits no statement, such as a unique index or an isolation level.
+    /// Creates a candidate that edits no statement, such as a unique index.
     pub(super) fn of(change: Change) -> Candidate {
         let edits = Vec::new();
         Candidate { change, edits }
@@ -175,6 +183,7 @@ impl Candidate {
             Some(ChangedStatement {
                 sender: edit.sender.clone(),
                 is_row_query: is_row_query(&statement),
+                admits_new_rows: edit.admits_new_rows,
                 new_sql: rewrite.sql,
                 before: (!before.is_empty()).then(|| before.join("; ")),
                 after: rewrite.after.map(str::to_owned),

@@ -147,13 +147,24 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Iterates over all statements and batches, in no particular order.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Sent<'a>> {
+        self.statements.iter().chain(&self.batches)
+    }
+
+    /// Returns the statements and batches that `session` has sent up to `event`, in order.
+    pub(super) fn session_until(&self, session: &str, event: usize) -> Vec<&Sent<'a>> {
+        let is_own = |sent: &&Sent<'a>| sent.session == session && sent.event <= event;
+        let mut own = Vec::from_iter(self.all().filter(is_own));
+        own.sort_by_key(|sent| sent.event);
+        own
+    }
+
     /// Returns the statements and batches of the transaction that `session` is in at `event`, from
     /// its start up to that event, in order. If the session's last statement ran outside a
     /// transaction, returns only that statement.
     pub(super) fn transaction_at(&self, session: &str, event: usize) -> Vec<&Sent<'a>> {
-        let all = self.statements.iter().chain(&self.batches);
-        let mut own = Vec::from_iter(all.filter(|s| s.session == session && s.event <= event));
-        own.sort_by_key(|sent| sent.event);
+        let mut own = self.session_until(session, event);
         let start = own
             .last()
             .map(|last| last.transaction.unwrap_or(last.event));
@@ -166,18 +177,16 @@ impl<'a> History<'a> {
     /// possible at every isolation level, so a higher level cannot be a fix.
     pub(super) fn may_have_overlap(&self, case: &Case) -> bool {
         let mut bodies = case.processes.iter().map(|process| &process.body);
-        let mut all = self.statements.iter().chain(&self.batches);
         let mut events = self.violation.schedule.events.iter();
         bodies.any(|body| matches!(body, Body::Actor { .. }))
-            || all.any(|sent| sent.transaction.is_some())
+            || self.all().any(|sent| sent.transaction.is_some())
             || events
                 .any(|event| matches!(event.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_))))
     }
 
     /// Iterates over everything that a session has sent, in no particular order.
     pub(super) fn of_session<'b>(&'b self, session: &'b str) -> impl Iterator<Item = &'b Sent<'a>> {
-        let all = self.statements.iter().chain(&self.batches);
-        all.filter(move |sent| sent.session == session)
+        self.all().filter(move |sent| sent.session == session)
     }
 
     /// Returns the statements that follow `sent`: those that its session has sent later, and the later
@@ -233,6 +242,20 @@ impl<'a> History<'a> {
     pub(super) fn stack(&self, sent: &Sent<'_>) -> &'a [StackFrame] {
         let stack = self.violation.stacks.get(&sent.event);
         calls(stack.map_or(&[], Vec::as_slice))
+    }
+
+    /// Returns whether a driver has sent `sent` on its own, in preparation for the next statement, as
+    /// with an implicit `BEGIN`. Both statements then have the same call stack.
+    pub(super) fn is_implicit(&self, sent: &Sent<'a>) -> bool {
+        let lines = |sent| {
+            self.stack(sent)
+                .iter()
+                .map(|frame| (&frame.path, frame.line))
+        };
+        let session = self.of_session(sent.session);
+        let later = session.filter(|other| other.event > sent.event);
+        let next = later.min_by_key(|other| other.event);
+        !self.stack(sent).is_empty() && next.is_some_and(|next| lines(next).eq(lines(sent)))
     }
 
     /// Returns the name of the function that sends `check`, if that function has returned by the

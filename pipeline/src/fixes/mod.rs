@@ -3,9 +3,9 @@
 //!
 //! `history` collects the statements of the counterexample. `derive` builds the candidates from the
 //! *check*, the read whose result went stale, and the *act*, the write that relied on it. It uses
-//! the check's `WHERE` condition (`lookup`) and the keys of the tables (`keys`). `migration` builds
-//! candidates from the table locks of a schema change instead. `trial` searches the case with each
-//! candidate, on the backend that produced the finding.
+//! the check's `WHERE` condition (`lookup`), the keys of the tables (`keys`) and the isolation levels
+//! of the transactions (`level`). `migration` builds candidates from the table locks of a schema change
+//! instead. `trial` searches the case with each candidate, on the backend that produced the finding.
 //!
 //! The work is bounded by numbers of states and runs, so the result is as reproducible as the
 //! finding, unless a time limit ends it. A scan sets such a limit.
@@ -16,6 +16,7 @@ mod edit;
 mod history;
 mod index;
 mod keys;
+mod level;
 mod lookup;
 mod migration;
 mod sqlite;

@@ -57,6 +57,7 @@ fn refused_upgrade(history: &History<'_>, act: &Sent<'_>) -> Option<Unchecked> {
     let check = transaction.find(|sent| sent.statement.verb() == Verb::Select)?;
     is_write(act).then(|| Unchecked {
         need: Need::BeginImmediate,
+        snapshot_level: None,
         table: None,
         check: history.sender(check),
         act: history.sender(act),
@@ -105,6 +106,7 @@ fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
     let table = between.find_map(checked_table)?;
     Some(Unchecked {
         need: Need::ImmediateTransaction,
+        snapshot_level: None,
         table: Some(table),
         check: history.sender(check),
         act: history.sender(act),

@@ -134,7 +134,10 @@ impl<'t> Trier<'t> {
         let change = candidate.map(|candidate| &candidate.change);
         for process in &mut case.processes {
             match change {
-                Some(Change::Isolation { level }) => process.isolation = *level,
+                Some(Change::Isolation {
+                    level,
+                    changes_default: true,
+                }) => process.isolation = *level,
                 Some(Change::BeginImmediate { connect: Some(sql) }) => {
                     process.connect = Some(Text {
                         text: sql.as_str().into(),

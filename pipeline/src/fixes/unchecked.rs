@@ -8,7 +8,7 @@ use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::sql_text::{Statement, fold};
-use rowlock_model::{Dialect, ErrorClass, Outcome};
+use rowlock_model::{Dialect, ErrorClass, Isolation, Outcome};
 use rowlock_oracle::reads_session;
 use rowlock_reports::blame::{has_check, is_in_routine};
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
@@ -116,10 +116,20 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let helper = history.helper(check, act).filter(|_| need.locks_rows());
     Some(Unchecked {
         need,
+        snapshot_level: snapshot_level(history, check).filter(|_| need.may_wait_for_lock()),
         table,
         check: sender(check, &blame.check, helper),
         act: sender(act, &blame.act, None),
     })
+}
+
+/// Returns the highest level in the race of `check`, if PostgreSQL keeps one snapshot for a whole
+/// transaction at that level. MySQL and MariaDB differ, because their locking reads ignore the snapshot.
+fn snapshot_level<'a>(history: &History<'a>, check: &Sent<'a>) -> Option<Isolation> {
+    let levels = history.violation.blamed_levels().into_iter();
+    let highest = levels.fold(history.level(check), Isolation::max);
+    let is_postgres = check.statement.dialect() == Dialect::Postgres;
+    (is_postgres && highest >= Isolation::RepeatableRead).then_some(highest)
 }
 
 /// Returns whether the check has read only the row that another process has `changed`, and the act writes
@@ -150,6 +160,7 @@ fn unsupported_release(history: &History<'_>) -> Option<Unchecked> {
     let act = requests().find(has_failed)?;
     Some(Unchecked {
         need: Need::Migration(MigrationNeed::SupportOldRelease),
+        snapshot_level: None,
         check: history.sender(act),
         act: history.sender(act),
         table: act.statement.table().map(|table| table.name),
@@ -188,6 +199,7 @@ fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unc
         };
         Some(Unchecked {
             need: Need::Migration(need),
+            snapshot_level: None,
             table: Some(write.table.name),
             check: history.sender(act),
             act: history.sender(act),
@@ -206,6 +218,7 @@ fn refused_upgrade(history: &History<'_>) -> Option<Unchecked> {
     };
     Some(Unchecked {
         need: Need::BeginImmediate,
+        snapshot_level: None,
         table: None,
         check: history.sender(history.at(*read)?),
         act: history.sender(history.at(*write)?),
@@ -243,6 +256,7 @@ fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
     })?;
     Some(Unchecked {
         need: lease_need(history),
+        snapshot_level: None,
         table: Some(claim.table.clone()),
         check: history.sender(history.at(claim.step)?),
         act: history.sender(history.at(takeover)?),
@@ -325,6 +339,7 @@ fn released_job(history: &History<'_>) -> Option<Unchecked> {
         });
         is_released.then(|| Unchecked {
             need: lease_need(history),
+            snapshot_level: None,
             table: claim.statement.table().map(|table| table.name),
             check: history.sender(claim),
             act: history.sender(takeover),

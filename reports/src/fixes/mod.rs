@@ -77,7 +77,7 @@ pub struct Fix {
     /// What is changed.
     #[serde(flatten)]
     pub change: Change,
-    /// The statements that are changed. Empty for an index and for an isolation level.
+    /// The statements that are changed. Empty for an index and for a default isolation level.
     pub statements: Vec<ChangedStatement>,
     /// The code and class of each error that can occur only with the change, such as a duplicate
     /// key or a serialization failure. The program must handle it or retry.
@@ -155,10 +155,13 @@ pub enum Change {
         #[serde(skip)]
         uniqueness: Uniqueness,
     },
-    /// All sessions get another default isolation level.
+    /// Transactions run at a higher isolation level. The [changed statements](Fix::statements) are
+    /// those with which the code overrides the default level.
     Isolation {
         /// The level.
         level: Isolation,
+        /// Whether the level also becomes the default of all sessions.
+        changes_default: bool,
     },
     /// A migration takes its table locks before anything else.
     TableLocks {
@@ -255,6 +258,11 @@ pub enum Objection {
 pub struct Unchecked {
     /// What the code must achieve.
     pub need: Need,
+    /// The isolation level of the blamed transactions, if it keeps a lock from meeting the need. On
+    /// PostgreSQL at REPEATABLE READ and above, the statement that waits for a lock has already taken
+    /// the snapshot of its transaction, which therefore misses what the lock's holder commits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_level: Option<Isolation>,
     /// The table that the stale read queried, or that the advice for a migration concerns, if it is
     /// known.
     pub table: Option<String>,
@@ -323,6 +331,15 @@ impl Need {
     /// Returns whether the advice suggests locking the rows that the check reads.
     pub fn locks_rows(self) -> bool {
         matches!(self, Need::KeepRows | Need::KeepOtherRows)
+    }
+
+    /// Returns whether the advice suggests waiting for a lock on something that does not change, such
+    /// as an advisory lock or a parent row, so that the check sees the work of the lock's last holder.
+    pub fn may_wait_for_lock(self) -> bool {
+        matches!(
+            self,
+            Need::KeepAbsent | Need::KeepOtherRows | Need::TakeTurns
+        )
     }
 }
 
@@ -407,6 +424,10 @@ pub struct ChangedStatement {
     /// a write.
     #[serde(skip)]
     pub is_row_query: bool,
+    /// Whether the fix locks the rows that the statement finds, but its isolation level is too low to
+    /// keep further rows from matching. The lock then protects nothing while no row matches.
+    #[serde(skip)]
+    pub admits_new_rows: bool,
     /// The statement's new text, if the fix changes it.
     pub new_sql: Option<String>,
     /// The statements that the fix adds before this one, separated by semicolons. If this one is a
@@ -458,7 +479,16 @@ impl Fixes {
     /// there is neither.
     pub fn advice(&self) -> Option<Advice> {
         if let Some(fix) = self.found.first() {
-            return Some(fix.advice(&self.orms));
+            let mut advice = fix.advice(&self.orms);
+            // The reader may wonder why a lock, which needs no retry, is not suggested instead.
+            if matches!(fix.change, Change::Isolation { .. }) {
+                let level = self
+                    .unchecked
+                    .as_ref()
+                    .and_then(|other| other.snapshot_level);
+                advice.details.extend(level.map(words::snapshot_warning));
+            }
+            return Some(advice);
         }
         let obstacle = self.obstacle().map(|text| format!(": {text}"));
         let evidence = format!("Not checked{}.", obstacle.unwrap_or_default());

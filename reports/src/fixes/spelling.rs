@@ -270,7 +270,12 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
         }
         Change::UniqueIndex { .. } if is_in_full => format!("{}, and migrate", spelling.unique),
         Change::UniqueIndex { .. } => spelling.unique.to_owned(),
-        Change::Isolation { level } => isolation(orm, *level),
+        // The ORM's option may be only a default, which the changed statements would override.
+        Change::Isolation {
+            changes_default: false,
+            ..
+        } => return None,
+        Change::Isolation { level, .. } => isolation(orm, *level),
         Change::BeginImmediate { .. } => return None,
         Change::TableLocks { .. } | Change::LockTimeout { .. } => {
             return super::migration::edit(fix, orm);

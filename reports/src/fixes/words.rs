@@ -1,8 +1,8 @@
 //! Describes a verified fix in words, and the unverified advice that is given if there is no fix.
 
-use rowlock_model::ErrorClass;
 use rowlock_model::redact::mask;
 use rowlock_model::sql_text::Verb;
+use rowlock_model::{ErrorClass, Isolation};
 
 use super::{
     Advice, Change, Fix, Fixes, Need, Objection, Orm, Sender, Unchecked, migration, spelling,
@@ -16,6 +16,21 @@ pub(super) const STATEMENT_WIDTH: usize = 60;
 const RANGE_LOCK_WARNING: &str = "This locks a range of the index, which also covers neighboring \
     values (a gap lock). Even transactions on different values can deadlock, and must be retried.";
 
+const NEW_ROWS_WARNING: &str = "Below REPEATABLE READ, this locks only the rows that already match. \
+    It protects nothing while there is no such row.";
+
+const OWN_LEVEL_HINT: &str =
+    "If your driver or ORM sends this for you, change the level in its options.";
+
+/// Says why a lock does not help at the [level](Unchecked::snapshot_level) of the blamed transactions.
+pub(super) fn snapshot_warning(level: Isolation) -> String {
+    format!(
+        "An advisory lock or a lock on a parent row helps only together with READ COMMITTED. At {}, \
+         waiting for it does not refresh the transaction's snapshot.",
+        level.name().to_uppercase()
+    )
+}
+
 impl Sender {
     /// Returns the warning about the other callers of the [helper](Self::helper), if this sender has one.
     fn helper_warning(&self) -> Option<String> {
@@ -24,6 +39,17 @@ impl Sender {
             "If `{name}` is also called outside transactions, leave it as it is, and repeat its \
              check with a locking query inside the transaction."
         ))
+    }
+
+    /// Like [`name`](Self::name), but always quotes the statement of a program. The source line may
+    /// not show that statement, as when `with db.transaction()` sends a `BEGIN`.
+    fn quotation(&self) -> String {
+        let sql = one_line(&self.sql);
+        match (&self.step, self.locations.first()) {
+            (Some(_), _) => self.name(),
+            (None, Some(location)) => format!("`{sql}` (sent at {location})"),
+            (None, None) => format!("`{sql}`"),
+        }
     }
 
     pub(super) fn name(&self) -> String {
@@ -55,8 +81,16 @@ impl Change {
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
             Change::Order { .. } => "lock the rows in one order".to_owned(),
             Change::UniqueIndex { .. } => "add a unique index".to_owned(),
-            Change::Isolation { level } => {
-                format!("run every transaction at {}", level.name().to_uppercase())
+            Change::Isolation {
+                level,
+                changes_default,
+            } => {
+                let level = level.name().to_uppercase();
+                if *changes_default {
+                    format!("run every transaction at {level}")
+                } else {
+                    format!("change the isolation level to {level}")
+                }
             }
             Change::TableLocks {
                 tables, is_nowait, ..
@@ -76,7 +110,11 @@ impl Fix {
     }
 
     fn instruction(&self) -> String {
-        let names = Vec::from_iter(self.statements.iter().map(|s| s.sender.name()));
+        let name = match self.change {
+            Change::Isolation { .. } => Sender::quotation,
+            _ => Sender::name,
+        };
+        let names = Vec::from_iter(self.statements.iter().map(|s| name(&s.sender)));
         let place = names.join(" and ");
         let mut text = match &self.change {
             Change::Lock { clause } | Change::RangeLock { clause } => {
@@ -91,6 +129,15 @@ impl Fix {
             Change::BeginImmediate { .. } => format!("send BEGIN IMMEDIATE in place of {place}"),
             Change::ParentLock { .. } => format!("{} before {place}", self.change.summary()),
             Change::Order { column } => format!("add ORDER BY {column} to {place}"),
+            Change::Isolation {
+                changes_default: false,
+                ..
+            } => {
+                format!("{} in {place}", self.change.summary())
+            }
+            Change::Isolation { .. } if !self.statements.is_empty() => {
+                format!("{}, both by default and in {place}", self.change.summary())
+            }
             Change::UniqueIndex { .. } | Change::Isolation { .. } => self.change.summary(),
             Change::TableLocks { .. } | Change::LockTimeout { .. } => {
                 return migration::instruction(self, &self.change.summary());
@@ -152,7 +199,7 @@ impl Fix {
     pub fn advice(&self, orms: &[Orm]) -> Advice {
         let mut details = match &self.change {
             Change::UniqueIndex { sql, .. } => vec![sql.clone()],
-            Change::ParentLock { .. } | Change::Order { .. } => self
+            Change::ParentLock { .. } | Change::Order { .. } | Change::Isolation { .. } => self
                 .statements
                 .iter()
                 .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
@@ -163,6 +210,13 @@ impl Fix {
             _ => Vec::new(),
         };
         details.dedup();
+        let is_level = matches!(self.change, Change::Isolation { .. });
+        if is_level && self.statements.iter().any(|s| s.sender.step.is_none()) {
+            details.push(OWN_LEVEL_HINT.to_owned());
+        }
+        if self.statements.iter().any(|s| s.admits_new_rows) {
+            details.push(NEW_ROWS_WARNING.to_owned());
+        }
         if self.coverage.is_some() && self.adds_transaction() {
             details.push(
                 "Commit that transaction before the worker runs the job or sleeps.".to_owned(),
@@ -195,6 +249,17 @@ impl Fix {
 }
 
 impl Unchecked {
+    /// Returns the example that replaces the usual one if there is a [`snapshot_level`](Self::snapshot_level).
+    fn hint_for_snapshot(&self) -> &'static str {
+        if self.need.locks_rows() {
+            "For example, lock all of them in the transaction that writes, or run all these \
+             transactions at SERIALIZABLE. In both cases, retry after error 40001."
+        } else {
+            "For example, check and write in one transaction, run all transactions that write this \
+             table at SERIALIZABLE, and retry after error 40001."
+        }
+    }
+
     pub(super) fn advice(&self, evidence: String) -> Advice {
         let check = self.check.name();
         let act = self.act.name();
@@ -329,7 +394,10 @@ impl Unchecked {
             ),
             Need::Migration(need) => migration::need(need, self, &table),
         };
-        let mut details = Vec::from_iter(hint);
+        let mut details = match self.snapshot_level {
+            Some(level) => vec![self.hint_for_snapshot().to_owned(), snapshot_warning(level)],
+            None => Vec::from_iter(hint),
+        };
         if self.need.locks_rows() {
             details.extend(self.check.orm.map(spelling::locked_rows));
             details.extend(self.check.helper_warning());
@@ -400,6 +468,7 @@ mod tests {
             };
             let unchecked = Unchecked {
                 need,
+                snapshot_level: None,
                 table: None,
                 check: sender.clone(),
                 act: sender,
@@ -435,10 +504,13 @@ mod tests {
 
     #[test]
     fn the_changes_that_failed_are_named() {
-        let level = rowlock_model::Isolation::Serializable;
+        let change = Change::Isolation {
+            level: Isolation::Serializable,
+            changes_default: true,
+        };
         let fixes = Fixes {
             tried: 1,
-            rejected: vec![Change::Isolation { level }],
+            rejected: vec![change],
             ..Fixes::default()
         };
         let reason =

@@ -122,23 +122,28 @@ fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
             variant.remove("setup_file");
             file.remove("setup_file");
         }
-        Change::Isolation { level } => {
+        Change::Isolation {
+            level,
+            changes_default: true,
+        } => {
             variant.insert("isolation".into(), vec![level.name()].into());
             for process in file["process"].as_array_mut().unwrap() {
                 process.as_table_mut().unwrap().remove("isolation");
             }
         }
-        change => {
-            if let Change::BeginImmediate { connect: Some(sql) } = change {
-                for process in file["process"].as_array_mut().unwrap() {
-                    let process = process.as_table_mut().unwrap();
-                    process.insert("connect".into(), sql.as_str().into());
-                }
+        Change::BeginImmediate { connect: Some(sql) } => {
+            for process in file["process"].as_array_mut().unwrap() {
+                let process = process.as_table_mut().unwrap();
+                process.insert("connect".into(), sql.as_str().into());
             }
-            let each = fix.statements.iter().flat_map(|s| edits(case, change, s));
-            steps.extend(each.map(Value::Table));
         }
+        _ => {}
     }
+    let each = fix
+        .statements
+        .iter()
+        .flat_map(|s| edits(case, &fix.change, s));
+    steps.extend(each.map(Value::Table));
     variant.extend((!steps.is_empty()).then(|| ("step".to_owned(), steps.into())));
     file.insert("variant".into(), vec![variant].into());
     file.to_string()
@@ -156,7 +161,10 @@ fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
         let text = with_fix(scenario, case, fix);
         let verdict = Scenario::parse(Source::new(path, text)).map(|fixed| {
             let level = match fix.change {
-                Change::Isolation { level } => level,
+                Change::Isolation {
+                    level,
+                    changes_default: true,
+                } => level,
                 _ => case.isolation,
             };
             let is_same = |other: &&Case| {
@@ -190,6 +198,14 @@ fn fixes_with(database: &str, more: &str, check: &str, steps: &str) -> Fixes {
 
 /// Like [`fixes_with`], for any processes, which are given as inline TOML tables.
 fn fixes_for_processes(database: &str, more: &str, check: &str, processes: &str) -> Fixes {
+    let scenario = scenario(database, more, check, processes);
+    let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
+    assert_eq!(failures, [""; 0]);
+    fixes
+}
+
+/// Returns the scenario that [`fixes_for_processes`] checks.
+fn scenario(database: &str, more: &str, check: &str, processes: &str) -> Scenario {
     let text = format!(
         r#"title = "t"
         databases = ["{database}"]
@@ -199,10 +215,7 @@ fn fixes_for_processes(database: &str, more: &str, check: &str, processes: &str)
         {check}
         process = [{processes}]"#
     );
-    let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
-    let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
-    assert_eq!(failures, [""; 0]);
-    fixes
+    Scenario::parse(Source::new("t.toml", text)).unwrap()
 }
 
 /// Returns the advice on one line, with its details if it is checked.
@@ -417,6 +430,94 @@ fn only_a_row_that_the_check_determines_is_locked() {
         advice("postgres", NO_RACE, &steps),
         "remedy: run every transaction at SERIALIZABLE, and retry after error 40001 (serialization \
          failure)"
+    );
+}
+
+/// Returns the steps of a transaction that adds a member if there is none. `start` has the SQL of
+/// its first steps, which are named `s0`, `s1` and so on.
+fn join_in_transaction(start: &[&str]) -> String {
+    let step = |(at, sql)| format!("{{ name = 's{at}', sql = \"{sql}\" }}, ");
+    let start = String::from_iter(start.iter().enumerate().map(step));
+    let join = JOIN.replace("LIMIT", "1");
+    format!("{start}{join}, {{ sql = 'COMMIT' }}")
+}
+
+const BEGIN_REPEATABLE_READ: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+
+#[test]
+fn a_level_is_raised_in_the_step_that_has_chosen_it() {
+    let setting = "SET default_transaction_isolation = 'repeatable read'";
+    let function = "SELECT set_config('default_transaction_isolation', 'repeatable read', false)";
+    let begin = "BEGIN ISOLATION LEVEL SERIALIZABLE";
+    for (start, step, new) in [
+        (&[BEGIN_REPEATABLE_READ][..], "s0", begin),
+        (
+            &["BEGIN", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"],
+            "s1",
+            "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        ),
+        (
+            &[setting, "BEGIN"],
+            "s0",
+            "SET default_transaction_isolation = 'serializable'",
+        ),
+        // Only the server knows this level, so the `BEGIN` must override it.
+        (&[function, "BEGIN"], "s1", begin),
+    ] {
+        let found = advice("postgres", NO_RACE, &join_in_transaction(start));
+        let expected = format!(
+            "remedy: change the isolation level to SERIALIZABLE in step `{step}` of `w`, and retry \
+             after error 40001 (serialization failure) [{new}] [An advisory lock"
+        );
+        assert!(found.starts_with(&expected), "{found}");
+    }
+}
+
+#[test]
+fn the_default_is_raised_too_if_one_transaction_uses_it() {
+    let processes = format!(
+        "{{ name = 'a', step = [{}] }}, {{ name = 'b', step = [{}] }}",
+        join_in_transaction(&[BEGIN_REPEATABLE_READ]),
+        join_in_transaction(&["BEGIN"])
+    );
+    // Without a condition on the team, there is no parent row to lock.
+    let processes = processes.replace(" WHERE team_id = 1", "");
+    let found = words(&fixes_for_processes("postgres", "", NO_RACE, &processes));
+    let expected =
+        "remedy: run every transaction at SERIALIZABLE, both by default and in step `s0` of `a`,";
+    assert!(found.starts_with(expected), "{found}");
+}
+
+#[test]
+fn only_postgres_needs_read_committed_for_a_lock_on_something_that_does_not_change() {
+    let hints = |database, start: &[&str]| {
+        let mut fixes = fixes(database, NO_RACE, &join_in_transaction(start));
+        fixes.found.clear();
+        fixes.advice().unwrap().details.join(" ")
+    };
+    let lock = "For example, first lock a row that they all belong to, or take an advisory lock.";
+    assert_eq!(hints("postgres", &["BEGIN"]), lock);
+    assert_eq!(hints("mysql", &["BEGIN"]), lock);
+    assert_eq!(
+        hints("postgres", &[BEGIN_REPEATABLE_READ]),
+        "For example, check and write in one transaction, run all transactions that write this table \
+         at SERIALIZABLE, and retry after error 40001. An advisory lock or a lock on a parent row \
+         helps only together with READ COMMITTED. At REPEATABLE READ, waiting for it does not \
+         refresh the transaction's snapshot."
+    );
+}
+
+#[test]
+fn a_lock_covers_no_gap_if_the_steps_choose_read_committed_on_mysql() {
+    let steps = "{ sql = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED' }, { sql = 'BEGIN' },
+        { name = 'r', sql = 'SELECT count(*) AS n FROM team WHERE size = 0' },
+        { when = 'r.n == 2', sql = 'UPDATE team SET size = 1 WHERE id = 1 + :process.index % 2' },
+        { sql = 'COMMIT' }";
+    let one_is_empty = "at_end = [{ name = 'e', sql = 'SELECT 1 FROM team HAVING min(size) > 0' }]";
+    assert_eq!(
+        advice("mysql", one_is_empty, steps),
+        "fix: add FOR UPDATE to step `r` of `w` [Below REPEATABLE READ, this locks only the rows \
+         that already match. It protects nothing while there is no such row.]"
     );
 }
 

@@ -302,6 +302,7 @@ impl<'a> Migration<'a> {
     pub(super) fn advice(&self) -> Unchecked {
         Unchecked {
             need: Need::Migration(self.need()),
+            snapshot_level: None,
             table: self.table.map(str::to_owned),
             check: self.sender(self.first),
             act: self.sender(self.last()),
@@ -484,6 +485,7 @@ impl<'a> Migration<'a> {
             action,
             encloses: false,
             may_deadlock_on_gaps: false,
+            admits_new_rows: false,
         };
         let edits = vec![edit];
         Some(Candidate { change, edits })
