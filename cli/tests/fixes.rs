@@ -23,6 +23,25 @@ fn a_program_gets_a_lock_in_a_new_transaction() {
 }
 
 #[test]
+fn the_report_names_and_changes_the_level_that_a_program_has_chosen() {
+    let directory = directory();
+    let command = shell_command(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM counter; \
+         INSERT INTO counter VALUES (:last); COMMIT",
+    );
+    let twice = "SELECT n FROM counter GROUP BY n HAVING count(*) > 1";
+    let options = ["--fixes", "auto", "--never", twice];
+    let (code, text) = run(directory.path(), &options, &command);
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    let expected = [
+        "FAIL postgres/repeatable read violated",
+        "the transactions ran at repeatable read; Rowlock's default for this case is read committed",
+        "change the isolation level to SERIALIZABLE in `BEGIN ISOLATION LEVEL REPEATABLE READ`",
+    ];
+    assert_reports(&(code, text), 1, &expected);
+}
+
+#[test]
 #[ignore = "long"]
 fn no_remedy_follows_the_fix_for_a_program() {
     // With FOR UPDATE, which is tried first, the two programs can deadlock.

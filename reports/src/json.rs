@@ -730,11 +730,12 @@ pub fn counterexample(report: &CaseReport, options: &crate::RenderOptions) -> Op
     if !rest.is_empty() {
         body += &format!("\n{rest}");
     }
+    let target = case.target_of(Some(violation));
     Some(line(&CounterexampleObject {
         schema: SCHEMA,
         r#type: "counterexample",
         case: CaseKeys::from_case(case),
-        text: crate::terminal::framed(&case.title, &case.target(), violation, &body, "", options),
+        text: crate::terminal::framed(&case.title, &target, violation, &body, "", options),
     }))
 }
 

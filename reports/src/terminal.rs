@@ -32,7 +32,7 @@ pub struct Case {
     pub database: Dialect,
     /// The version of the database, if it was requested by name.
     pub version: Option<ServerVersion>,
-    /// The isolation level.
+    /// The default isolation level, which the checked code can override.
     pub isolation: Isolation,
     /// The seed of the case's random schedules, if it is run with several seeds.
     pub seed: Option<u64>,
@@ -54,15 +54,43 @@ impl Case {
     /// Returns what distinguishes the case from the others in its file, such as
     /// `postgres/read committed (fixed)`.
     pub fn label(&self) -> String {
+        self.headline(None)
+    }
+
+    /// Returns the [label](Self::label) with the [levels of `violation`](Self::levels_of) in place of
+    /// the case's own. It is only for display, because it does not identify the case.
+    pub fn headline(&self, violation: Option<&Violation>) -> String {
         let variant = self.variant.iter().map(|variant| format!(" ({variant})"));
         let seed = self.seed.map(|seed| format!(" seed {seed}"));
-        variant.chain(seed).fold(self.target(), |a, b| a + &b)
+        variant
+            .chain(seed)
+            .fold(self.target_of(violation), |a, b| a + &b)
     }
 
     /// Returns the database and isolation level as scenario files write them, such as
     /// `postgres/read committed`.
     pub fn target(&self) -> String {
-        format!("{}/{}", self.database_name(), self.isolation)
+        self.target_of(None)
+    }
+
+    /// Returns the [target](Self::target) with the [levels of `violation`](Self::levels_of).
+    pub(crate) fn target_of(&self, violation: Option<&Violation>) -> String {
+        format!("{}/{}", self.database_name(), self.levels_of(violation))
+    }
+
+    /// Names the isolation levels at which the transactions that are blamed for `violation` ran, as in
+    /// `read committed and serializable`. If they are unknown, it names the level of the case.
+    pub fn levels_of(&self, violation: Option<&Violation>) -> String {
+        let levels = self.other_levels(violation);
+        levels.unwrap_or_else(|| self.isolation.to_string())
+    }
+
+    /// Like [`levels_of`](Self::levels_of), but returns `None` unless a transaction has overridden the
+    /// level of the case.
+    pub(crate) fn other_levels(&self, violation: Option<&Violation>) -> Option<String> {
+        let levels = violation?.blamed_levels();
+        let differs = levels.iter().any(|level| *level != self.isolation);
+        differs.then(|| Vec::from_iter(levels.iter().map(|level| level.name())).join(" and "))
     }
 
     /// Returns the database as it was named, with or without a version.

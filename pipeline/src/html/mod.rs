@@ -128,6 +128,7 @@ impl HtmlReport {
         self.update(|draft| {
             let entry = draft.entry(&report.case);
             entry.status = report.status();
+            entry.isolation = report.case.levels_of(report.violation());
             let exploration = result.exploration.as_ref();
             entry.verdict = result.verdict();
             entry.expected = Some(result.expected.clone());

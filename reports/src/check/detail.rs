@@ -95,7 +95,7 @@ pub fn before_verdict(
     let title = format!(
         "Found a violation of `{}` on {}; the check continues.",
         violation.property,
-        case.label()
+        case.headline(Some(violation))
     );
     let steps = if is_whole {
         brief::whole_counterexample(violation, options)
@@ -122,7 +122,7 @@ pub fn before_fixes(
 ) -> Draft {
     let mut head = StatusLine {
         status: report.status(),
-        label: &report.case.label(),
+        label: &report.case.headline(report.violation()),
         label_width,
         result: &outcome(report),
         aside: &statistics(report, options.verbose),
@@ -212,7 +212,7 @@ pub fn final_draft(
         let warnings = report.exploration().into_iter();
         for (warning, number) in warnings.flat_map(|e| &e.plans.warnings).zip(1..) {
             let name = format!("plan-dependent warning {number}");
-            let target = report.case.target();
+            let target = report.case.target_of(Some(warning));
             blocks.push(terminal::violation(&name, &target, warning, "", options));
         }
     }
@@ -379,6 +379,14 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let scope = report.scope().map(|scope| format!("scope: {scope}"));
     let mut lines = Vec::from_iter(scope.map(|scope| (scope, palette.dim)));
+    // The headline then differs from the name by which options and files select the case.
+    if let Some(levels) = report.case.other_levels(report.violation()) {
+        let default = report.case.isolation;
+        let line = format!(
+            "the transactions ran at {levels}; Rowlock's default for this case is {default}"
+        );
+        lines.push((line, palette.dim));
+    }
     let further = report
         .result()
         .into_iter()

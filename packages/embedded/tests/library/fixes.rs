@@ -489,6 +489,22 @@ fn the_default_is_raised_too_if_one_transaction_uses_it() {
 }
 
 #[test]
+fn the_headline_names_the_levels_of_both_sides_of_a_race() {
+    let processes = format!(
+        "{{ name = 'a', step = [{}] }}, {{ name = 'b', step = [{}] }}",
+        join_in_transaction(&["BEGIN ISOLATION LEVEL SERIALIZABLE"]),
+        join_in_transaction(&[BEGIN_REPEATABLE_READ])
+    );
+    let scenario = scenario("postgres", "", NO_RACE, &processes);
+    let report = check(&scenario, &scenario.cases[0], &options(TryFixes::Never));
+    assert_eq!(
+        report.case.headline(report.violation()),
+        "postgres/repeatable read and serializable"
+    );
+    assert_eq!(report.case.label(), "postgres/read committed");
+}
+
+#[test]
 fn only_postgres_needs_read_committed_for_a_lock_on_something_that_does_not_change() {
     let hints = |database, start: &[&str]| {
         let mut fixes = fixes(database, NO_RACE, &join_in_transaction(start));
