@@ -425,7 +425,8 @@ pub struct ChangedStatement {
     #[serde(skip)]
     pub is_row_query: bool,
     /// Whether the fix locks the rows that the statement finds, but its isolation level is too low to
-    /// keep further rows from matching. The lock then protects nothing while no row matches.
+    /// keep further rows from matching. The lock then protects nothing while no row matches, and a query
+    /// that has waited for it misses a new row that sorts before the locked ones.
     #[serde(skip)]
     pub admits_new_rows: bool,
     /// The statement's new text, if the fix changes it.

@@ -17,7 +17,8 @@ const RANGE_LOCK_WARNING: &str = "This locks a range of the index, which also co
     values (a gap lock). Even transactions on different values can deadlock, and must be retried.";
 
 const NEW_ROWS_WARNING: &str = "Below REPEATABLE READ, this locks only the rows that already match. \
-    It protects nothing while there is no such row.";
+    It protects nothing while there is no such row, or if a new row sorts before them in the index, as \
+    one with a random key can. It is safer to lock a row that they all belong to.";
 
 const OWN_LEVEL_HINT: &str =
     "If your driver or ORM sends this for you, change the level in its options.";

@@ -533,7 +533,9 @@ fn a_lock_covers_no_gap_if_the_steps_choose_read_committed_on_mysql() {
     assert_eq!(
         advice("mysql", one_is_empty, steps),
         "fix: add FOR UPDATE to step `r` of `w` [Below REPEATABLE READ, this locks only the rows \
-         that already match. It protects nothing while there is no such row.]"
+         that already match. It protects nothing while there is no such row, or if a new row sorts \
+         before them in the index, as one with a random key can. It is safer to lock a row that they \
+         all belong to.]"
     );
 }
 
