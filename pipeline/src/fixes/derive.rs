@@ -256,6 +256,7 @@ impl<'a> Deriver<'a> {
             encloses: false,
             may_deadlock_on_gaps: false,
             admits_new_rows: false,
+            needs_read_committed: false,
         }
     }
 
@@ -476,7 +477,12 @@ impl<'a> Deriver<'a> {
             table: parent.name.to_string(),
             key: key.to_string(),
         };
-        Some((change, self.edit_until_act(span, action)?))
+        let mut edit = self.edit_until_act(span, action)?;
+        edit.needs_read_committed = self.case.database == Dialect::Postgres
+            && (edit.begins || edit.encloses)
+            && parent.name != span.table.name
+            && self.history.level(span.check) < Isolation::RepeatableRead;
+        Some((change, edit))
     }
 
     /// Adds `FOR UPDATE` to the first plain query of the read's transaction on MySQL and MariaDB,

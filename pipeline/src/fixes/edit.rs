@@ -37,6 +37,8 @@ pub(super) struct Edit {
     pub(super) may_deadlock_on_gaps: bool,
     /// See [`ChangedStatement::admits_new_rows`].
     pub(super) admits_new_rows: bool,
+    /// See [`ChangedStatement::needs_read_committed`].
+    pub(super) needs_read_committed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -184,6 +186,7 @@ impl Candidate {
                 sender: edit.sender.clone(),
                 is_row_query: is_row_query(&statement),
                 admits_new_rows: edit.admits_new_rows,
+                needs_read_committed: edit.needs_read_committed,
                 new_sql: rewrite.sql,
                 before: (!before.is_empty()).then(|| before.join("; ")),
                 after: rewrite.after.map(str::to_owned),

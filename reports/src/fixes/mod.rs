@@ -429,6 +429,10 @@ pub struct ChangedStatement {
     /// that has waited for it misses a new row that sorts before the locked ones.
     #[serde(skip)]
     pub admits_new_rows: bool,
+    /// Whether the fix adds a transaction whose lock works only at READ COMMITTED, for the reason that
+    /// [`Unchecked::snapshot_level`] gives. The user's driver may start that transaction at a higher level.
+    #[serde(skip)]
+    pub needs_read_committed: bool,
     /// The statement's new text, if the fix changes it.
     pub new_sql: Option<String>,
     /// The statements that the fix adds before this one, separated by semicolons. If this one is a

@@ -189,6 +189,10 @@ impl Fix {
             "Checked: {result} in {extent}{}.",
             String::from_iter(caveat)
         );
+        if self.statements.iter().any(|s| s.needs_read_committed) {
+            text += " The added transaction ran at READ COMMITTED. Do not start it at a higher level, \
+                     where waiting for the lock does not refresh its snapshot.";
+        }
         if let Some(remaining) = &self.remaining {
             text += &format!(" Another race remains: {}.", mask(remaining));
         }

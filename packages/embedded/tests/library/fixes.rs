@@ -300,6 +300,19 @@ fn a_count_gets_a_lock_on_the_parent_and_no_index() {
     );
 }
 
+#[test]
+fn a_transaction_that_is_added_for_a_lock_on_the_parent_names_its_level_on_postgres() {
+    let names_level = |database, steps: &str| {
+        let advice = fixes(database, NO_RACE, steps).advice().unwrap();
+        assert_eq!(advice.summary, "lock the row of `team`");
+        advice.evidence.contains("ran at READ COMMITTED")
+    };
+    let join = JOIN.replace("LIMIT", "1");
+    assert!(names_level("postgres", &join));
+    assert!(!names_level("postgres", &join_in_transaction(&["BEGIN"])));
+    assert!(!names_level("mysql", &join));
+}
+
 /// Returns the steps of a transaction that runs `query`, and only then locks team 1 and joins it.
 /// On InnoDB, the lock comes too late, because `query` has already taken the snapshot.
 fn join_after(query: &str) -> String {

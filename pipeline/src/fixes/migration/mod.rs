@@ -486,6 +486,7 @@ impl<'a> Migration<'a> {
             encloses: false,
             may_deadlock_on_gaps: false,
             admits_new_rows: false,
+            needs_read_committed: false,
         };
         let edits = vec![edit];
         Some(Candidate { change, edits })
