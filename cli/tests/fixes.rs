@@ -37,6 +37,7 @@ fn the_report_names_and_changes_the_level_that_a_program_has_chosen() {
         "FAIL postgres/repeatable read violated",
         "the transactions ran at repeatable read; Rowlock's default for this case is read committed",
         "change the isolation level to SERIALIZABLE in `BEGIN ISOLATION LEVEL REPEATABLE READ`",
+        "an option of your driver, ORM or connection",
     ];
     assert_reports(&(code, text), 1, &expected);
 }

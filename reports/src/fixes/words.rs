@@ -21,7 +21,7 @@ const NEW_ROWS_WARNING: &str = "Below REPEATABLE READ, this locks only the rows 
     one with a random key can. It is safer to lock a row that they all belong to.";
 
 const OWN_LEVEL_HINT: &str =
-    "If your driver or ORM sends this for you, change the level in its options.";
+    "If the level comes from an option of your driver, ORM or connection, change that option.";
 
 /// Says why a lock does not help at the [level](Unchecked::snapshot_level) of the blamed transactions.
 pub(super) fn snapshot_warning(level: Isolation) -> String {
