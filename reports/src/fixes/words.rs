@@ -254,17 +254,6 @@ impl Fix {
 }
 
 impl Unchecked {
-    /// Returns the example that replaces the usual one if there is a [`snapshot_level`](Self::snapshot_level).
-    fn hint_for_snapshot(&self) -> &'static str {
-        if self.need.locks_rows() {
-            "For example, lock all of them in the transaction that writes, or run all these \
-             transactions at SERIALIZABLE. In both cases, retry after error 40001."
-        } else {
-            "For example, check and write in one transaction, run all transactions that write this \
-             table at SERIALIZABLE, and retry after error 40001."
-        }
-    }
-
     pub(super) fn advice(&self, evidence: String) -> Advice {
         let check = self.check.name();
         let act = self.act.name();
@@ -275,6 +264,7 @@ impl Unchecked {
         } else {
             format!("between {check} and {act}")
         };
+        let keeps_snapshot = self.snapshot_level.is_some();
         let (summary, rest, hint) = match self.need {
             Need::HandleDuplicate => (
                 "handle the duplicate key".to_owned(),
@@ -300,11 +290,13 @@ impl Unchecked {
             Need::KeepOtherRows => (
                 format!("keep the checked rows of {table} from changing"),
                 span,
-                Some(
+                Some(String::from(if keeps_snapshot {
+                    "For example, check and write in one transaction, and either lock all of them or \
+                     run all these transactions at SERIALIZABLE. In both cases, retry after error 40001."
+                } else {
                     "For example, lock all of them in the transaction that writes, or take an advisory \
                      lock before the check."
-                        .to_owned(),
-                ),
+                })),
             ),
             Need::TakeTurns => (
                 "let the processes take turns".to_owned(),
@@ -327,10 +319,12 @@ impl Unchecked {
             Need::KeepAbsent => (
                 format!("keep matching rows from being added to {table}"),
                 span,
-                Some(
+                Some(String::from(if keeps_snapshot {
+                    "For example, check and write in one transaction, run all transactions that write \
+                     this table at SERIALIZABLE, and retry after error 40001."
+                } else {
                     "For example, first lock a row that they all belong to, or take an advisory lock."
-                        .to_owned(),
-                ),
+                })),
             ),
             Need::SharedRow => (
                 "check and change the value in one atomic step".to_owned(),
@@ -399,10 +393,8 @@ impl Unchecked {
             ),
             Need::Migration(need) => migration::need(need, self, &table),
         };
-        let mut details = match self.snapshot_level {
-            Some(level) => vec![self.hint_for_snapshot().to_owned(), snapshot_warning(level)],
-            None => Vec::from_iter(hint),
-        };
+        let mut details = Vec::from_iter(hint);
+        details.extend(self.snapshot_level.map(snapshot_warning));
         if self.need.locks_rows() {
             details.extend(self.check.orm.map(spelling::locked_rows));
             details.extend(self.check.helper_warning());

@@ -537,6 +537,23 @@ fn only_postgres_needs_read_committed_for_a_lock_on_something_that_does_not_chan
 }
 
 #[test]
+fn a_hint_for_a_kept_snapshot_fits_its_need() {
+    let steps = join_in_transaction(&[BEGIN_REPEATABLE_READ]);
+    let mut fixes = fixes("postgres", NO_RACE, &steps);
+    fixes.found.clear();
+    for (need, expected) in [
+        // SERIALIZABLE alone does not help if the check has a transaction of its own.
+        (Need::KeepOtherRows, "For example, check and write in one"),
+        (Need::TakeTurns, "It skips the rows that others have locked"),
+    ] {
+        fixes.unchecked.as_mut().unwrap().need = need;
+        let details = fixes.advice().unwrap().details;
+        assert!(details[0].starts_with(expected), "{details:?}");
+        assert!(details[1].contains("At REPEATABLE READ"), "{details:?}");
+    }
+}
+
+#[test]
 fn a_lock_covers_no_gap_if_the_steps_choose_read_committed_on_mysql() {
     let steps = "{ sql = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED' }, { sql = 'BEGIN' },
         { name = 'r', sql = 'SELECT count(*) AS n FROM team WHERE size = 0' },
