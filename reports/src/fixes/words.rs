@@ -26,8 +26,8 @@ const OWN_LEVEL_HINT: &str =
 /// Says why a lock does not help at the [level](Unchecked::snapshot_level) of the blamed transactions.
 pub(super) fn snapshot_warning(level: Isolation) -> String {
     format!(
-        "An advisory lock or a lock on a parent row helps only together with READ COMMITTED. At {}, \
-         waiting for it does not refresh the transaction's snapshot.",
+        "An advisory lock or a lock on a parent row that the transaction takes helps only together with \
+         READ COMMITTED. At {}, waiting for it does not refresh the transaction's snapshot.",
         level.name().to_uppercase()
     )
 }

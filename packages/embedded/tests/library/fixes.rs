@@ -531,8 +531,8 @@ fn only_postgres_needs_read_committed_for_a_lock_on_something_that_does_not_chan
         hints("postgres", &[BEGIN_REPEATABLE_READ]),
         "For example, check and write in one transaction, run all transactions that write this table \
          at SERIALIZABLE, and retry after error 40001. An advisory lock or a lock on a parent row \
-         helps only together with READ COMMITTED. At REPEATABLE READ, waiting for it does not \
-         refresh the transaction's snapshot."
+         that the transaction takes helps only together with READ COMMITTED. At REPEATABLE READ, \
+         waiting for it does not refresh the transaction's snapshot."
     );
 }
 
