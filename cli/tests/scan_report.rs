@@ -943,6 +943,33 @@ fn a_pull_request_passes_only_with_its_changed_routes_finished_and_time_to_spare
 }
 
 #[test]
+fn a_pull_request_does_not_pass_if_no_request_to_a_changed_route_has_succeeded() {
+    for (failed, expected) in [("POST /a", Status::Inconclusive), ("POST /b", Status::Pass)] {
+        let scan = ScanReport {
+            change: Some(ChangeReport {
+                changed_routes: ["POST /a".to_owned()].into(),
+                ..ChangeReport::default()
+            }),
+            failed_routes: vec![failed.to_owned()],
+            ..scan_of(vec![race(&["POST /a"], Vec::new())])
+        };
+        assert_eq!(Findings::new(&scan, &policy(Vec::new())).status(), expected);
+    }
+}
+
+#[test]
+fn the_race_of_a_refused_request_does_not_hide_that_a_similar_one_was_skipped() {
+    let refused = RaceReport {
+        has_uncommitted_write: true,
+        ..race(&["POST /a"], Vec::new())
+    };
+    let skipped = RaceReport::skipped(refused.race.clone(), "it hangs".to_owned());
+    let scan = scan_of(vec![refused, skipped]);
+    let findings = Findings::new(&scan, &policy(Vec::new()));
+    assert_eq!(findings.status(), Status::Inconclusive);
+}
+
+#[test]
 fn unreached_tests_whose_requests_were_raced_lack_only_additional_races() {
     let scan = ScanReport {
         unreached_tests: Some((12, Reason::OutOfTime)),

@@ -503,6 +503,15 @@ impl StatementSummary {
         self.writes_to(table).matched > 0
     }
 
+    /// Returns whether the process has committed a write to `table` that has achieved its purpose.
+    /// That is a write which has matched a row, or a `DELETE`, whose rows may already be gone.
+    pub fn has_achieved_write(&self, table: &str) -> bool {
+        let mut tables = self.committed.iter();
+        tables.any(|(written, writes)| {
+            written.matches(table) && (writes.matched > 0 || writes.unmatched == 0)
+        })
+    }
+
     /// Returns whether the process has committed a write, and has written nothing after a later
     /// error, conflict or fault. It has then not tried to undo its work.
     pub(crate) fn has_lasting_commit(&self) -> bool {

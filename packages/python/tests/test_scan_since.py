@@ -206,6 +206,28 @@ def test_the_old_race_of_another_branch_does_not_excuse_a_removed_constraint(sca
     assert (status, routes, len(summary["since"]["old"])) == (1, ["POST /join"], 1)
 
 
+# A first test of `withdraw`, in which the view undoes its write and still answers with status 200.
+REFUSAL = """def test_refusal(self):
+        self.post("/withdraw?refuse")
+
+    def test_withdraw"""
+UNDO = "- 10)\n        transaction.set_rollback(bool(request.GET))"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "decorator", ["", "@transaction.atomic\n"], ids=["transaction", "savepoint"]
+)
+def test_a_request_that_is_rolled_back_does_not_stand_for_one_that_succeeds(scan, decorator):
+    base = [
+        (SUITE, "def test_withdraw", REFUSAL),
+        (VIEWS, "- 10)", UNDO),
+        (VIEWS, "def withdraw", f"{decorator}def withdraw"),
+    ]
+    assert scan((VIEWS, "- 10", "- 20"), base=base)[:2] == (0, [])
+    assert scan(NO_LOCK)[:2] == (1, ["POST /withdraw"])
+
+
 def test_a_change_of_tests_and_comments_is_not_even_noted(scan):
     status, _, summary = scan((SUITE, "< 400", "< 300"), (VIEWS, "def join", "# Joins\ndef join"))
     assert (status, summary["requests"]) == (0, 0)

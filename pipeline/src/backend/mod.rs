@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_model::rewrite::Rewriter;
-use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::{Participant, SerialOutcomes};
 use rowlock_real::proxy::Errors;
 pub(crate) use rowlock_real::search::Orders;
 use rowlock_reports::real::ConfirmationReport;
@@ -49,6 +49,9 @@ pub(crate) trait Backend {
     /// Returns the reason that a scan reports for skipping a race, given the `problem` with which
     /// the last search ended.
     fn reason(&self, problem: &Diagnostic) -> Reason;
+
+    /// Returns what each process did in each serial run of the last search of a scan.
+    fn serial_participants(&self) -> Vec<Participant>;
 
     /// Reruns a violation of the last search on a real server, and returns whether the server
     /// agrees. `spent` is how much of the time limit the search has used. Returns `None` if the

@@ -12,7 +12,7 @@ use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::scope::duration_text;
 use rowlock_model::work::{self, Allowance, Budget};
 use rowlock_model::{Guarantee, Row};
-use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::{Participant, SerialOutcomes};
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
 use rowlock_real::search::{self, Expiry, RecordedTest, SearchLimits, SearchResult};
 use rowlock_reports::real::ConfirmationReport;
@@ -586,6 +586,13 @@ impl Backend for Server<'_> {
         } else {
             Reason::Other(problem.title.clone())
         }
+    }
+
+    fn serial_participants(&self) -> Vec<Participant> {
+        let serial = self.result.as_ref().and_then(SearchResult::serial_outcomes);
+        let (runs, _) = serial.and_then(|(outcomes, _)| outcomes.runs).unzip();
+        let runs = runs.into_iter().flatten();
+        runs.flat_map(|run| run.processes).collect()
     }
 
     fn confirm(

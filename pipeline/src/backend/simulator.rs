@@ -17,7 +17,9 @@ use rowlock_explorer::{
 use rowlock_model::Row;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::work::{self, Allowance};
-use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
+use rowlock_oracle::{
+    Departure, KnownTurn, Participant, SerialOutcomes, TurnResult, describe_unwritten,
+};
 use rowlock_real::proxy::Errors;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
@@ -58,6 +60,8 @@ pub(crate) struct Simulator<'a> {
     /// Whether the last search was abandoned because a request behaved differently than in the test
     /// that it was recorded from, for example by getting another status.
     has_departed: bool,
+    /// What each process did in the serial runs that were compared with `known_turns`.
+    serial_participants: Vec<Participant>,
     /// The number of program starts in the last search. `trial_runs` counts those in the searches
     /// for fixes since then.
     search_runs: u64,
@@ -76,6 +80,7 @@ impl<'a> Simulator<'a> {
             context,
             known_turns,
             has_departed: false,
+            serial_participants: Vec::new(),
             search_runs: 0,
             trial_runs: Rc::default(),
             on_violation: &|_, _| {},
@@ -103,7 +108,7 @@ impl<'a> Simulator<'a> {
     ///
     /// Returns `None` if there is no difference, and also if these runs fail. The search that
     /// follows then reports the reason.
-    fn departure(&self, trials: &mut SimulatorTrials<'_>) -> Option<(Departure, String)> {
+    fn departure(&mut self, trials: &mut SimulatorTrials<'_>) -> Option<(Departure, String)> {
         if self.known_turns.is_empty() {
             return None;
         }
@@ -118,10 +123,11 @@ impl<'a> Simulator<'a> {
         };
         let (serial, _) = trials.serial_runs(&trial)?;
         let (runs, _) = serial.runs?;
+        self.serial_participants = runs.into_iter().flat_map(|run| run.processes).collect();
         let statements = log.0.lock().unwrap_or_else(PoisonError::into_inner);
         let of_turn = |turn: &KnownTurn| {
             let process = &trial.case.processes[turn.process];
-            let all = runs.iter().flat_map(|run| &run.processes);
+            let all = self.serial_participants.iter();
             let results = all
                 .filter(|peer| peer.group == process.group)
                 .map(|peer| TurnResult {
@@ -276,6 +282,10 @@ impl Backend for Simulator<'_> {
         }
         let line = problem.title.lines().next().unwrap_or_default();
         Reason::Simulator(format!("on the simulator, {line}"))
+    }
+
+    fn serial_participants(&self) -> Vec<Participant> {
+        self.serial_participants.clone()
     }
 
     fn confirm(

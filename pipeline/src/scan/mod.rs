@@ -15,6 +15,8 @@
 //! - A *probe* sends requests one after another in order to discover further races: one just before
 //!   a *limit* of the application, such as a quota, or one against a *rival*, which is a copy of
 //!   the request with other values, as from a second user.
+//! - A *substitute* is a request that is raced because a similar one was skipped, or did not commit
+//!   its writes.
 //! - The *base* of a pull request is the commit at which it has branched off.
 //!
 //! The submodules form layers, each of which imports only earlier ones: `options`, `rows`,

@@ -149,6 +149,9 @@ impl PullRequest<'_, '_> {
         let mut report = results(recording)?.report;
         self.remove_old_findings(&mut report);
         self.summary.changed_routes = recording.selection.changed_routes(notes);
+        recording
+            .notes
+            .require_success(&self.summary.changed_routes);
         report.cost += self.evidence.cost;
         report.change = Some(self.summary);
         Ok(report)
@@ -345,21 +348,22 @@ impl PullRequest<'_, '_> {
     /// `races`, and adds the results to the evidence. `head` has the notes of the pull request.
     fn race_routes_on_base(&mut self, head: &Notes, races: &[Race]) -> Result<(), Failure> {
         let (repeated, notes, remarks) = self.with_base(races, |scanner, version, scan| {
-            let (mut notes, mut remarks) = scanner.note_all(version, scan);
+            let (mut notes, remarks) = scanner.note_all(version, scan);
             notes.rename_routes_as_in(head);
             let is_raced = |route: &String| races.iter().any(|race| race.routes.contains(route));
-            let mut selection =
+            let selection =
                 Selection::of(&notes, |_, note| is_raced(&note.endpoint).then(String::new));
-            let raced = &selection.take_due_tests();
-            let rerun = Rerun {
-                version,
-                notes: &notes,
-                is_same_code: true,
-                raced,
-                noted: &BTreeSet::new(),
-                aim: TO_REPEAT,
+            let mut recording = Recording {
+                notes,
+                selection,
+                remarks,
             };
-            remarks.extend(scanner.run_again(&rerun, scan, &mut selection).1);
+            scanner.race_pending(version, scan, &mut recording, TO_REPEAT);
+            let Recording {
+                notes,
+                selection,
+                remarks,
+            } = recording;
             Ok((scan.results(&notes, &selection)?, notes, remarks))
         })?;
         self.evidence.add(repeated.report);

@@ -1,8 +1,8 @@
 //! Runs the tests, and passes their requests to the workers.
 //!
 //! A scan races the requests of the user's own run of the tests. A test runs a second time only on
-//! the base of a pull request, or if a race needs a request for which that run has left no usable
-//! fork.
+//! the base of a pull request, if a race needs a request for which that run has left no usable
+//! fork, or if its request has to substitute for a similar one that was refused or skipped.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock};
@@ -20,6 +20,10 @@ use super::workers::Scan;
 /// The number of tests that are named when tests run again.
 const NAMED_TESTS_MAX: usize = 3;
 
+/// Completes "Running 3 tests again, in order to".
+const TO_SUBSTITUTE: &str =
+    "race requests in place of similar ones that were skipped or did not commit their writes";
+
 pub(super) struct Scanner<'a> {
     pub(super) suite: &'a mut dyn Suite,
     pub(super) options: &'a ScanOptions,
@@ -27,7 +31,7 @@ pub(super) struct Scanner<'a> {
     pub(super) protection: &'a Protection,
 }
 
-/// The result of running the tests in the working directory.
+/// The result of running all tests on one version of the code.
 pub(super) struct Recording {
     pub(super) notes: Notes,
     pub(super) selection: Selection,
@@ -153,10 +157,11 @@ impl Scanner<'_> {
         self.run(&run, scan, |_, _| ())
     }
 
-    /// Runs the tests again whose requests are selected but lack usable forks, and races them.
+    /// Runs the tests again whose requests are selected but lack usable forks, and races them. That
+    /// includes the [substitutes](Selection::add_substitutes) that the races so far call for.
     pub(super) fn race_pending(
         &mut self,
-        head: Version<'_>,
+        version: Version<'_>,
         scan: &Scan<'_>,
         recording: &mut Recording,
         aim: &str,
@@ -172,18 +177,19 @@ impl Scanner<'_> {
             for (id, need) in lock(&scan.planner).take_missed() {
                 selection.want_again(notes, id, need);
             }
+            let has_substitutes = selection.add_substitutes(notes, &scan.standings());
             let raced = &selection.take_due_tests();
-            if raced.is_subset(&repeated) || scan.stop_reason().is_some() {
+            if (raced.is_subset(&repeated) && !has_substitutes) || scan.stop_reason().is_some() {
                 return;
             }
             repeated.extend(raced);
             let rerun = Rerun {
-                version: head,
+                version,
                 notes,
                 is_same_code: true,
                 raced,
                 noted: &BTreeSet::new(),
-                aim,
+                aim: if has_substitutes { TO_SUBSTITUTE } else { aim },
             };
             remarks.extend(self.run_again(&rerun, scan, selection).1);
         }

@@ -1,5 +1,6 @@
 //! Runs the work of the [queue](super::plan::queue) on several threads.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -15,7 +16,7 @@ use super::plan::selection::Selection;
 use super::race::racer::Racer;
 use super::race::results::{Raced, Results};
 use super::race::{late_fork, probe};
-use super::request::capture::Test;
+use super::request::capture::{NoteId, Standing, Test};
 use super::request::spec::{RaceSpec, Work};
 use super::rows::shape::Vocabulary;
 use crate::run::Failure;
@@ -151,6 +152,11 @@ impl Scan<'_> {
             .extend(failure.map(|failure| format!("No fixes were tried: {failure}")));
     }
 
+    /// Returns the requests that have been raced against their copies, each with its standing.
+    pub(super) fn standings(&self) -> BTreeMap<NoteId, Standing> {
+        lock(&self.results).standings()
+    }
+
     /// Returns the results so far. `selection` has the requests of `notes` that were to be raced.
     ///
     /// # Errors
@@ -161,6 +167,9 @@ impl Scan<'_> {
         // because it may be the cause of any other failure.
         self.protection.check()?;
         let mut results = lock(&self.results).clone();
+        if !self.options.is_thorough {
+            results.drop_replaced();
+        }
         let sources = std::mem::take(&mut results.sources);
         let mut report = lock(&self.planner).report(&results.unraced);
         results.complete(&mut report);

@@ -24,10 +24,17 @@ pub(super) struct Account<'a>(Vec<(&'a RaceReport, Unit)>);
 
 impl<'a> Account<'a> {
     /// Returns all races of a scan. Of several races of similar requests against their copies, the
-    /// one that has come furthest represents those requests.
+    /// one that has come furthest represents those requests. A race whose request may have been
+    /// refused comes last, so that it does not hide the skipped race of a request that succeeds.
     pub(super) fn of(scan: &'a ScanReport) -> Account<'a> {
         let mut entries = Vec::from_iter(scan.races.iter().map(|race| (race, Unit::Additional)));
-        entries.sort_by_key(|(race, _)| (skip(race).is_some(), cut(race).is_some()));
+        entries.sort_by_key(|(race, _)| {
+            (
+                race.has_uncommitted_write,
+                skip(race).is_some(),
+                cut(race).is_some(),
+            )
+        });
         let mut represented = BTreeSet::new();
         for (RaceReport { race, .. }, unit) in &mut entries {
             let is_copy = race.routes.len() == 1 && race.basis.is_repetition();

@@ -540,12 +540,16 @@ impl<'a> Findings<'a> {
     /// Returns whether a pull request passes only if this race runs to its end. That applies to a
     /// changed route against an exact copy of itself, from the rows of its test or at a limit.
     pub(super) fn is_required(&self, race: &Race) -> bool {
-        let mut changes = self.scan.change.iter();
-        race.basis.opponent == Opponent::Copy
-            && changes.any(|change| change.changed_routes.contains(&race.routes[0]))
+        race.basis.opponent == Opponent::Copy && self.is_changed(&race.routes[0])
     }
 
-    /// Returns the changed routes of a pull request that were not raced to the end.
+    fn is_changed(&self, route: &str) -> bool {
+        let mut changes = self.scan.change.iter();
+        changes.any(|change| change.changed_routes.contains(route))
+    }
+
+    /// Returns the changed routes of a pull request that were not raced to the end, or to which no
+    /// request has succeeded in the tests.
     pub(super) fn unfinished_routes(&self) -> Vec<String> {
         let races = self.scan.races.iter();
         let routes = races
@@ -553,7 +557,12 @@ impl<'a> Findings<'a> {
                 report.coverage != Coverage::Complete && self.is_required(&report.race)
             })
             .map(|report| report.race.routes[0].clone());
-        Vec::from_iter(BTreeSet::from_iter(routes))
+        let failed = self
+            .scan
+            .failed_routes
+            .iter()
+            .filter(|route| self.is_changed(route));
+        Vec::from_iter(BTreeSet::from_iter(routes.chain(failed.cloned())))
     }
 
     /// Returns whether every request that writes got an error status in its test. The scan can then

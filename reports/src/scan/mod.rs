@@ -87,7 +87,8 @@ pub struct ScanReport {
     /// `notes` says why.
     pub unraced_pairs: usize,
     /// The routes, such as `POST /orders`, for which every request got an error status or no
-    /// response. `GET`, `HEAD` and `OPTIONS` requests and excluded routes are not listed.
+    /// response. Excluded routes are not listed. Neither are `GET`, `HEAD` and `OPTIONS` requests,
+    /// unless they go to a [changed route](ChangeReport::changed_routes).
     pub failed_routes: Vec<String>,
     /// Whether the scan has run only one part of the races, because of `--shard`.
     pub is_shard: bool,
@@ -182,6 +183,9 @@ pub struct RaceReport {
     pub server: Option<String>,
     /// The number of concurrent runs.
     pub runs: u64,
+    /// Whether a request has a successful status, although a write of it fails, is rolled back or
+    /// matches no row even without concurrency. The application may have refused that request.
+    pub has_uncommitted_write: bool,
     /// The total work for this race, including its serial runs and the trials of fixes.
     pub cost: Cost,
 }
@@ -195,6 +199,7 @@ impl RaceReport {
             coverage: Coverage::Skipped(reason.into()),
             server: None,
             runs: 0,
+            has_uncommitted_write: false,
             cost: Cost::default(),
         }
     }

@@ -17,8 +17,7 @@ use crate::scan::rows::shape::{self, Usage, Vocabulary};
 /// The facts that follow from the route and the statements of a request.
 #[derive(Debug)]
 pub(crate) struct Analysis {
-    /// A key that is equal for similar requests, which have the same route and whose writes, and
-    /// reads of the written tables, differ only in values.
+    /// A key that is equal for similar requests; see [`identity`].
     pub(crate) identity: String,
     /// Each table that the request reads and later writes, with the command of that write, such as
     /// `INSERT`.
@@ -36,6 +35,8 @@ pub(crate) struct Note {
     /// The request's method and route, such as `POST /orders/{id}/refund`.
     pub(crate) endpoint: String,
     pub(crate) is_call: bool,
+    /// See [`Captured::has_failed`].
+    pub(crate) has_failed: bool,
     pub(crate) analysis: Arc<Analysis>,
     /// In a scan of a pull request, the changed functions that this request has run.
     pub(crate) functions: BTreeSet<String>,
@@ -68,10 +69,10 @@ pub(crate) struct Notes {
     successful_routes: BTreeSet<String>,
     /// The method and route of each request that has failed, apart from `GET`, `HEAD` and `OPTIONS`
     /// requests and direct calls. In a scan of a pull request, only requests that have run a
-    /// changed function count.
+    /// changed function count, and the [changed routes](Self::require_success) are added.
     failed_routes: BTreeSet<String>,
-    /// A cache of analyses, keyed by a hash of the route, the statements and the schema. Most
-    /// requests repeat the statements of an earlier one.
+    /// A cache of analyses, keyed by a hash of everything on which they depend. Most requests
+    /// repeat the statements of an earlier one.
     known: BTreeMap<u64, Arc<Analysis>>,
 }
 
@@ -91,7 +92,7 @@ impl Notes {
         for request in &mut test.requests {
             let analysis = self.analyze(request, request.vocabulary().unwrap_or(latest));
             let writes = request.writes(&analysis.usage);
-            let has_failed = !(100..400).contains(&request.status);
+            let has_failed = request.has_failed();
             if request.is_call() {
                 self.counts.calls += 1;
             } else {
@@ -117,6 +118,7 @@ impl Notes {
                 noted.writers.push(Note {
                     endpoint: request.endpoint(),
                     is_call: request.is_call(),
+                    has_failed,
                     analysis,
                     functions: request.functions.clone(),
                     obstacle: request.obstacle().cloned(),
@@ -129,7 +131,12 @@ impl Notes {
     fn analyze(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Analysis> {
         let statements = &request.statements;
         let lists = [statements, &request.outside_transaction];
-        let key = hash(&(request.endpoint(), lists, &known.definitions));
+        let key = hash(&(
+            request.endpoint(),
+            request.has_failed(),
+            lists,
+            &known.definitions,
+        ));
         let examine = || {
             let usage = Usage::of(statements, known);
             let definitions = usage
@@ -223,6 +230,11 @@ impl Notes {
         }
         names.reverse();
         names
+    }
+
+    /// Has the report name each of these routes to which no request has succeeded.
+    pub(crate) fn require_success(&mut self, routes: &BTreeSet<String>) {
+        self.failed_routes.extend(routes.iter().cloned());
     }
 
     /// Puts the numbers of tests, requests and calls into a report.

@@ -120,9 +120,11 @@ pub(crate) fn is_left_out(request: &Captured, options: &ScanOptions) -> bool {
 /// Returns a key that is equal for similar requests, of which only one needs to race against
 /// itself. It consists of the route, the writes, and the queries that lock rows or read a written
 /// table. Other reads do not count, because a copy of the request cannot change what they return.
+/// A request that has failed is never similar to one that has succeeded.
 pub(crate) fn identity(request: &Captured, usage: &Usage) -> String {
     let Usage { writes, checks, .. } = usage;
-    format!("{} {writes:?} {checks:?}", request.endpoint()) + &request.role.variant
+    let failure = if request.has_failed() { " failed" } else { "" };
+    format!("{} {writes:?} {checks:?}{failure}", request.endpoint()) + &request.role.variant
 }
 
 /// Returns whether a race belongs to this shard, which is decided by a hash of its `identity`.
@@ -288,7 +290,8 @@ impl<'a> Planner<'a> {
             .role
             .note
             .is_some_and(|id| self.copied.contains(&id));
-        let mut is_new = |key| self.planned.insert(key) || (self.options.is_thorough && !was_raced);
+        let needs_own_race = (self.options.is_thorough || request.role.is_substitute) && !was_raced;
+        let mut is_new = |key| self.planned.insert(key) || needs_own_race;
         let spec = RaceSpec {
             race,
             requests: vec![Arc::clone(request)],
@@ -513,6 +516,33 @@ pub(crate) mod tests {
             let again = plan(&mut planner, test(&[("POST", "/buy", BUY)]));
             assert_eq!(again.len(), expected);
         }
+    }
+
+    #[test]
+    fn a_refused_request_does_not_stand_for_one_that_succeeds() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let copies = [409, 400, 200, 201].map(|status| {
+            let mut test = test(&[("POST", "/buy", BUY)]);
+            test.requests[0].status = status;
+            planner.plan(test).len()
+        });
+        assert_eq!(copies, [1, 0, 1, 0]);
+    }
+
+    #[test]
+    fn a_substitute_gets_its_own_race_its_probe_and_its_pairs_once() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        planner.plan(test(&[("POST", "/a", BUY)]));
+        let mut similar = test(&[("POST", "/buy", BUY)]);
+        planner.plan(similar.clone());
+        similar.requests[0].role.note = Some((2, 0));
+        let planned = [false, true, true].map(|is_substitute| {
+            similar.requests[0].role.is_substitute = is_substitute;
+            planner.add(similar.clone(), &state("").vocabulary).len()
+        });
+        assert_eq!(planned, [0, 3, 0]);
     }
 
     #[test]

@@ -8,10 +8,18 @@ use rowlock_reports::scan::{Opponent, RaceReport, Reason, ScanReport};
 use super::notes::{Note, Notes};
 use super::planner::{Need, describe_race, owns};
 use crate::scan::options::ScanOptions;
-use crate::scan::request::capture::{Impact, NoteId, Rank, Role, Test};
+use crate::scan::request::capture::{Impact, NoteId, Rank, Role, Standing, Test};
+
+/// The number of substitutes that are raced next for each request of a group that has been tried in
+/// vain. Each round starts the test runner again, so the rounds must grow.
+const SUBSTITUTES_PER_TRIAL: usize = 3;
+
+/// The number of skipped requests after which a group gets no more substitutes, because the cause is
+/// probably common to all its requests.
+const SKIPPED_MAX: usize = 16;
 
 /// A group of selected requests that have the same route and similar statements. Normally only one
-/// of them is raced against itself.
+/// of them is raced against itself; see [`Selection::add_substitutes`] for the exception.
 #[derive(Debug)]
 struct Group {
     rank: Rank,
@@ -97,6 +105,7 @@ impl Selection {
             let note = notes.get(*id);
             (
                 note.is_call,
+                note.has_failed,
                 note.obstacle.is_some(),
                 note.analysis.checked_writes.is_empty(),
             )
@@ -147,8 +156,59 @@ impl Selection {
             rank: Some(group.rank),
             variant,
             impact,
+            is_substitute: false,
         };
         self.roles.insert(id, role);
+    }
+
+    /// Asks for further requests of each group for which no raced request stands, and returns
+    /// whether there are any. `standings` has the requests that have been raced against their copies.
+    pub(crate) fn add_substitutes(
+        &mut self,
+        notes: &Notes,
+        standings: &BTreeMap<NoteId, Standing>,
+    ) -> bool {
+        let mut substitutes = Vec::new();
+        for Group { members, .. } in self.groups.values() {
+            // A substitute without a race was not sent again by its test.
+            let standing = |id: &NoteId| {
+                let unsent = self.roles[id].is_substitute.then_some(Standing::Skipped);
+                standings.get(id).copied().or(unsent)
+            };
+            let tried =
+                BTreeMap::from_iter(members.iter().filter_map(|id| Some((*id, standing(id)?))));
+            let count = |wanted| tried.values().filter(|each| **each == wanted).count();
+            if count(Standing::Stands) > 0 {
+                // The substitutes that were not sent again leave no gap now.
+                for id in tried.keys().filter(|id| !standings.contains_key(*id)) {
+                    self.pending.remove(&(*id, Need::Own));
+                }
+            } else if count(Standing::Skipped) < SKIPPED_MAX {
+                // The scan of a pull request may have selected only one of the similar requests.
+                let first = notes.get(members[0]);
+                let untried = notes.writers().filter(|(id, note)| {
+                    note.analysis.identity == first.analysis.identity
+                        && note.functions == first.functions
+                        && note.obstacle.is_none()
+                        && !tried.contains_key(id)
+                });
+                let next = untried.take(SUBSTITUTES_PER_TRIAL * tried.len());
+                substitutes.extend(next.map(|(id, _)| (id, members[0])));
+            }
+        }
+        for &(id, first) in &substitutes {
+            if !self.roles.contains_key(&id) {
+                let Role {
+                    variant, impact, ..
+                } = self.role(first);
+                self.select(id, notes.get(id), variant, impact);
+            }
+            self.roles
+                .entry(id)
+                .and_modify(|role| role.is_substitute = true);
+            self.want_again(notes, id, Need::Own);
+        }
+        !substitutes.is_empty()
     }
 
     fn role(&self, id: NoteId) -> Role {
@@ -245,7 +305,8 @@ impl Selection {
                 .filter(|id| notes.get(**id).obstacle.is_none())
                 .count();
             if !options.is_thorough {
-                report.alike += usable.saturating_sub(1);
+                let substitutes = members.iter().filter(|id| self.roles[*id].is_substitute);
+                report.alike += usable.saturating_sub(1 + substitutes.count());
             }
             let pending = members
                 .iter()
@@ -381,6 +442,55 @@ mod tests {
     fn a_direct_call_does_not_stand_in_for_a_changed_route_that_cannot_be_raced() {
         let mut recorded = test(&[("call", "pay", BUY), ("POST", "/pay", BUY)]);
         recorded.requests[1].replay = Err(NoReplay::Obstacle("it hangs".to_owned().into()));
+        for request in &mut recorded.requests {
+            request.functions.insert("pay".to_owned());
+        }
+        let (notes, selection) = select(&mut recorded, Some("main"));
+        let changed = selection.changed_routes(&notes);
+        assert_eq!(Vec::from_iter(changed), ["POST /pay"]);
+    }
+
+    /// Returns the number of substitutes in each round, for a group of 100 requests of which only the
+    /// one at the position `success` stands for it. The others have the standing `refused`.
+    fn rounds(refused: Standing, success: usize, since: Option<&str>) -> Vec<usize> {
+        let (notes, mut selection) = select(&mut test(&[("POST", "/pay", BUY); 100]), since);
+        selection.add_differing(&notes, (0, 0));
+        selection.pending.clear();
+        let mut standings = BTreeMap::new();
+        let mut raced = vec![(0, 0)];
+        let mut rounds = Vec::new();
+        loop {
+            let standing = |at| {
+                if at == success {
+                    Standing::Stands
+                } else {
+                    refused
+                }
+            };
+            standings.extend(raced.iter().map(|id| (*id, standing(id.1))));
+            if !selection.add_substitutes(&notes, &standings) {
+                return rounds;
+            }
+            let pending = std::mem::take(&mut selection.pending);
+            raced = pending.into_keys().map(|(id, _)| id).collect();
+            rounds.push(raced.len());
+        }
+    }
+
+    #[test]
+    fn substitutes_are_raced_until_one_stands_for_the_group_or_many_are_skipped() {
+        for since in [None, Some("main")] {
+            assert_eq!(rounds(Standing::Uncommitted, 0, since), [0; 0]);
+            assert_eq!(rounds(Standing::Skipped, 1, since), [3]);
+            assert_eq!(rounds(Standing::Uncommitted, 99, since), [3, 12, 48, 36]);
+            assert_eq!(rounds(Standing::Skipped, 99, since), [3, 12]);
+        }
+    }
+
+    #[test]
+    fn a_route_that_succeeds_is_preferred_as_the_changed_one() {
+        let mut recorded = test(&[("POST", "/refused", BUY), ("POST", "/pay", BUY)]);
+        recorded.requests[0].status = 409;
         for request in &mut recorded.requests {
             request.functions.insert("pay".to_owned());
         }

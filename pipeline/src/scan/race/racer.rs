@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::blame::Blame;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_oracle::Table;
+use rowlock_oracle::{KnownTurn, Participant, Table};
 use rowlock_program::Scanning;
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::{Layouts, ProbedTurn, ServerProfile, TimeSlice};
@@ -489,6 +489,9 @@ impl RaceAttempt<'_> {
             return Ok(Err(Reason::Other(reason.to_owned())));
         }
         self.report.runs = found.counts.runs();
+        let serial = backend.serial_participants();
+        let mut turns = spec.known_turns.iter();
+        self.report.has_uncommitted_write = turns.any(|turn| has_uncommitted_write(turn, &serial));
         for request in &spec.requests {
             if let Some(note) = request.caller.transaction_note(&request.endpoint()) {
                 context.note(note);
@@ -624,6 +627,16 @@ impl RaceAttempt<'_> {
     }
 }
 
+/// Returns whether the processes of the `serial` runs show that a request does not commit all writes
+/// that it has sent in its test. A request with an error status is not expected to commit any.
+fn has_uncommitted_write(turn: &KnownTurn, serial: &[Participant]) -> bool {
+    let commits_all = |process: &Participant| {
+        let mut tables = turn.targets.iter().map(|(_, table)| table);
+        process.writes > 0 && tables.all(|table| process.summary.has_achieved_write(table))
+    };
+    turn.writes && !serial.is_empty() && !serial.iter().any(commits_all)
+}
+
 /// Returns whether a finding is of a kind for which the scan tries fixes. It tries none for a result
 /// that is only for review. Nor does it if the race has lacked a lock that production may have. For
 /// example, a lock may belong in the caller of a function, but a trial could only add it to the
@@ -712,6 +725,8 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
 #[cfg(test)]
 mod tests {
     use rowlock_model::blame::{BlameKind, BlamedStatement};
+    use rowlock_model::{Dialect, QueryResult};
+    use rowlock_oracle::Exchange;
 
     use super::*;
     use crate::scan::plan::queue::tests::{occurrence, report, spec};
@@ -745,6 +760,49 @@ mod tests {
             coverage(&report, Err(failed.clone()), None),
             Coverage::CutShort(failed)
         );
+    }
+
+    #[test]
+    fn a_write_is_uncommitted_if_it_is_rolled_back_or_changes_no_row() {
+        let turn = &spec("a").known_turns[0];
+        for (script, affected, expected) in [
+            ("UPDATE seat SET owner = 1", 1, false),
+            ("UPDATE seat SET owner = 1", 0, true),
+            ("DELETE FROM seat", 0, false),
+            ("BEGIN; UPDATE seat SET owner = 1; ROLLBACK", 1, true),
+            (
+                "BEGIN; SAVEPOINT a; DELETE FROM seat; ROLLBACK TO a; COMMIT",
+                1,
+                true,
+            ),
+        ] {
+            // The request also commits a row of a log, whether or not it is refused.
+            let mut process = Participant {
+                group: "request".into(),
+                answers: Vec::new(),
+                writes: 1,
+                summary: Default::default(),
+            };
+            let reply = QueryResult {
+                affected,
+                ..QueryResult::default()
+            };
+            let exchange = Exchange {
+                connection: 0,
+                sql: script,
+                replies: &vec![reply; script.split(';').count()],
+                error: None,
+                accepts_error: false,
+                has_matched: false,
+                is_in_transaction: false,
+            };
+            process.summary.record(&exchange, Dialect::Postgres);
+            assert_eq!(
+                has_uncommitted_write(turn, &[process]),
+                expected,
+                "{script}"
+            );
+        }
     }
 
     #[test]

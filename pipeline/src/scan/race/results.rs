@@ -10,7 +10,7 @@ use rowlock_reports::scan::{
 
 use crate::scan::plan::queue::Position;
 use crate::scan::request::caller::{LockedFunctions, Locks};
-use crate::scan::request::capture::NoteId;
+use crate::scan::request::capture::{NoteId, Standing};
 use crate::scan::request::spec::{RaceSpec, Work};
 
 /// Each race that has run, with the identifiers that its writing requests had in the first run of
@@ -73,6 +73,9 @@ type Rank = (FindingKind, bool, bool, Position);
 #[derive(Clone, Default)]
 pub(crate) struct Results {
     reports: BTreeMap<Position, RaceReport>,
+    /// The request and its standing, for each race in `reports` in which a request meets an exact copy
+    /// of itself and starts from the rows of its test.
+    copies: BTreeMap<Position, (NoteId, Standing)>,
     /// The locks of the two requests of each race in `reports` that has a finding.
     raced_locks: BTreeMap<Position, [Locks; 2]>,
     /// The locks of all requests that the tests have sent so far.
@@ -220,6 +223,7 @@ impl Results {
                 report.keep_occurrences(earlier.occurrences);
                 // If the second search was stopped early, the runs of the first search still count.
                 report.runs = report.runs.max(earlier.runs);
+                report.has_uncommitted_write |= earlier.has_uncommitted_write;
             }
             // Another machine would run this race, so the scan must not pass without it.
             (None, Coverage::Skipped(Reason::Machine { .. })) => {}
@@ -238,7 +242,41 @@ impl Results {
             (None, _) => {}
         }
         report.cost = cost;
+        if let [request] = &spec.requests[..]
+            && let Some(id) = request.role.note
+            && spec.race.basis.is_repetition()
+        {
+            self.copies.insert(at, (id, standing(&report)));
+        }
         self.reports.insert(at, report);
+    }
+
+    /// Returns the requests that have been raced against their copies, each with its standing.
+    pub(crate) fn standings(&self) -> BTreeMap<NoteId, Standing> {
+        self.copies.values().copied().collect()
+    }
+
+    /// Drops the unfinished races without a finding for whose requests a similar request stands.
+    /// They leave no gap, since only one of the similar requests has to be raced.
+    pub(crate) fn drop_replaced(&mut self) {
+        let (standing, others): (Vec<_>, Vec<_>) = self
+            .copies
+            .iter()
+            .partition(|(_, (_, standing))| *standing == Standing::Stands);
+        let covered = BTreeSet::from_iter(
+            standing
+                .iter()
+                .map(|(at, _)| self.reports[*at].race.identity),
+        );
+        for (at, _) in others {
+            let report = &self.reports[at];
+            if covered.contains(&report.race.identity)
+                && report.coverage != Coverage::Complete
+                && report.occurrences.is_empty()
+            {
+                self.reports.remove(at);
+            }
+        }
     }
 
     /// Reports work that the queue has dropped for lack of time, or after a fatal error.
@@ -320,8 +358,21 @@ impl Results {
     }
 }
 
+/// Returns whether a request stands for its group, given the report of its race against a copy.
+fn standing(report: &RaceReport) -> Standing {
+    match &report.coverage {
+        Coverage::Skipped(reason) if reason.is_external() => Standing::Stands,
+        Coverage::Skipped(Reason::Machine { .. }) => Standing::Stands,
+        Coverage::Skipped(_) => Standing::Skipped,
+        _ if report.has_uncommitted_write => Standing::Uncommitted,
+        _ => Standing::Stands,
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::scan::plan::queue::tests::{occurrence, report, spec, work};
 
@@ -384,6 +435,30 @@ mod tests {
                 ],
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn only_a_request_that_stands_for_its_group_replaces_a_skipped_one() {
+        let departed = || Coverage::Skipped(Reason::Departed(String::new()));
+        for (coverage, has_uncommitted_write, expected, reports) in [
+            (Coverage::Complete, false, Standing::Stands, 1),
+            (Coverage::Complete, true, Standing::Uncommitted, 2),
+            (departed(), false, Standing::Skipped, 2),
+        ] {
+            let second = RaceReport {
+                has_uncommitted_write,
+                ..report(coverage)
+            };
+            let mut results = Results::default();
+            for (at, report) in [report(departed()), second].into_iter().enumerate() {
+                let mut spec = spec("a");
+                Arc::make_mut(&mut spec.requests[0]).role.note = Some((at, 0));
+                results.add((at, 0), &spec, report);
+            }
+            assert_eq!(results.standings()[&(1, 0)], expected);
+            results.drop_replaced();
+            assert_eq!(results.reports.len(), reports);
         }
     }
 

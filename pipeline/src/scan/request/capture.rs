@@ -135,6 +135,23 @@ pub(crate) struct Role {
     pub(crate) variant: String,
     /// How a pull request affects the request, if that is why the request was selected.
     pub(crate) impact: Option<Impact>,
+    /// Whether the request is raced although a similar one has been, because that one does not
+    /// [stand](Standing) for their group.
+    pub(crate) is_substitute: bool,
+}
+
+/// Whether the race of a request against its copy makes the races of similar requests unnecessary.
+///
+/// Similar statements are not enough for that. A withdrawal that is refused may send the same
+/// `UPDATE` as one that succeeds, and then roll it back, so that its two copies cannot go wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The request stands for its group, or no other request of the group could do better.
+    Stands,
+    /// The request was raced, but one of its writes failed, was rolled back or matched no row.
+    Uncommitted,
+    /// The race was skipped, for a reason that need not apply to a similar request.
+    Skipped,
 }
 
 /// How directly a pull request affects a request.
@@ -169,6 +186,11 @@ impl Captured {
     /// request a *page*, and any other request an *action*.
     pub(crate) fn is_page(&self) -> bool {
         matches!(&*self.method, "GET" | "HEAD" | "OPTIONS")
+    }
+
+    /// Returns whether the request got an error status in its test, or no response.
+    pub(crate) fn has_failed(&self) -> bool {
+        !(100..400).contains(&self.status)
     }
 
     /// Returns whether the request has sent a statement that writes, or may have been prevented

@@ -221,14 +221,19 @@ impl Candidate {
     }
 
     /// Returns a key for this request in a race against `other`: its route, whether it got an error
-    /// status, and the tables through which it can affect `other`. Races with equal keys count as
-    /// similar.
+    /// status, the tables through which it can affect `other`, and whether it is a substitute. Races
+    /// with equal keys count as similar.
     fn describe(&self, other: &Candidate) -> String {
         let is_refused = self.request.status >= 400;
         let written = self
             .usage
             .affected_tables(&other.usage, self.has_route_of(other));
-        format!("{} {is_refused} {written:?}", self.request.endpoint())
+        let role = if self.request.role.is_substitute {
+            " substitute"
+        } else {
+            ""
+        };
+        format!("{} {is_refused} {written:?}{role}", self.request.endpoint())
     }
 
     fn describe_pair(&self, second: &Candidate) -> [String; 2] {
@@ -563,7 +568,9 @@ impl Pairs {
             }
             self.indirect.insert(key);
         }
-        if !owns(self.shard, &identity) {
+        // Only the shard that has chosen a substitute knows of it.
+        let has_substitute = first.request.role.is_substitute || second.request.role.is_substitute;
+        if !has_substitute && !owns(self.shard, &identity) {
             return None;
         }
         let swap = proposal.swap;
