@@ -785,10 +785,25 @@ fn a_pair_that_departs_from_its_test_has_advice_of_its_own() {
     pair.coverage = Coverage::Skipped(Reason::Departed("it got status 302".to_owned()));
     let scan = scan_of(vec![pair]);
     let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    let unwrapped = Vec::from_iter(text.split_whitespace()).join(" ");
     assert!(
-        text.contains("advice: both requests of a pair start from the same rows"),
+        unwrapped.contains("the scan; both requests of a pair start from the same rows"),
         "{text}"
     );
+}
+
+#[test]
+fn the_advice_on_departed_requests_begins_with_expired_tokens_and_their_age() {
+    let departed = |(route, age_s): (&str, u64)| RaceReport {
+        coverage: Coverage::Skipped(Reason::Departed(format!("{route} got status 401"))),
+        age: std::time::Duration::from_secs(age_s),
+        ..race(&[route], Vec::new())
+    };
+    let scan = scan_of([("POST /a", 31), ("POST /b", 45)].map(departed).into());
+    let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    let advice = "advice: a token may have expired, because the request was sent again 45 s after";
+    assert!(text.contains(advice), "{text}");
+    assert_eq!(text.matches("advice:").count(), 1, "{text}");
 }
 
 #[test]

@@ -228,6 +228,20 @@ def test_a_request_that_is_rolled_back_does_not_stand_for_one_that_succeeds(scan
     assert scan(NO_LOCK)[:2] == (1, ["POST /withdraw"])
 
 
+# Only the tests use SQLite, so this refuses the request whenever a race sends it.
+EXPIRY = """def withdraw(request):
+    if transaction.get_connection().vendor != "sqlite":
+        return HttpResponse("the token has expired")"""
+
+
+@pytest.mark.long
+def test_a_refusal_with_the_usual_status_is_quoted_with_the_age_of_its_request(scan, tmp_path):
+    assert scan((VIEWS, "def withdraw(request):", EXPIRY))[:2] == (3, [])
+    skipped = json.loads((tmp_path / "report.json").read_text().splitlines()[0])
+    assert skipped["reason"].endswith("when it was sent again: the token has expired")
+    assert re.match(r"a token may have expired, .* sent again (?!0 s)\d", skipped["advice"])
+
+
 def test_a_change_of_tests_and_comments_is_not_even_noted(scan):
     status, _, summary = scan((SUITE, "< 400", "< 300"), (VIEWS, "def join", "# Joins\ndef join"))
     assert (status, summary["requests"]) == (0, 0)

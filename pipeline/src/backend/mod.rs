@@ -50,6 +50,12 @@ pub(crate) trait Backend {
     /// the last search ended.
     fn reason(&self, problem: &Diagnostic) -> Reason;
 
+    /// Returns how a request has ceased to behave as in its test, if that has stopped the last search
+    /// of a scan after a finding.
+    fn late_departure(&self) -> Option<String> {
+        None
+    }
+
     /// Returns what each process did in each serial run of the last search of a scan.
     fn serial_participants(&self) -> Vec<Participant>;
 

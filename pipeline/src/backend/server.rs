@@ -588,6 +588,10 @@ impl Backend for Server<'_> {
         }
     }
 
+    fn late_departure(&self) -> Option<String> {
+        self.result.as_ref()?.departure.clone()
+    }
+
     fn serial_participants(&self) -> Vec<Participant> {
         let serial = self.result.as_ref().and_then(SearchResult::serial_outcomes);
         let (runs, _) = serial.and_then(|(outcomes, _)| outcomes.runs).unzip();

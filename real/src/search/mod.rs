@@ -90,6 +90,9 @@ pub struct SearchResult {
     pub coverage: FaultCoverage,
     /// Why the search has stopped early, if a limit or [`SearchOptions::interrupt`] has stopped it.
     pub limit: Option<String>,
+    /// How a request has ceased to behave as in its [test](RecordedTest::known_turns), if that has
+    /// stopped the search after a finding.
+    pub departure: Option<String>,
     /// The errors in the concurrent runs.
     pub errors: Errors,
     /// Describes a statement that could race with another process in the middle of its execution. A
@@ -118,6 +121,10 @@ impl SearchResult {
             Err(Halt::Limit(reason)) => Some(reason.clone()),
             _ => None,
         };
+        let departure = match &result {
+            Err(Halt::Error(ProxyError::Departed(reason))) => Some(reason.clone()),
+            _ => None,
+        };
         let scope = scope(runner, results.options.orders);
         let mut exploration = results.conclude(runner, result, scope)?;
         let stops_when_idle = !runner.told_idle.is_empty();
@@ -131,6 +138,7 @@ impl SearchResult {
             moves: moves.collect(),
             exploration,
             limit,
+            departure,
             coverage: results.coverage(),
             errors: results.search.activity.errors,
             has_read_clock: results.search.activity.has_read_clock,
@@ -171,8 +179,8 @@ impl Proxy {
     ///
     /// # Errors
     /// See [`ProxyError`]. It also fails if a recorded request behaves differently than in its
-    /// [test](RecordedTest::known_turns). If the database server is lost after something has been
-    /// found, that is no error: the finding is reported, and the rest of the search is incomplete.
+    /// [test](RecordedTest::known_turns). If that happens or the database server is lost after something
+    /// has been found, it is no error: the finding is reported, and the rest of the search is incomplete.
     pub fn explore(&mut self, options: &SearchOptions<'_>) -> Result<SearchResult, ProxyError> {
         self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {

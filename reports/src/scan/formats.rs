@@ -269,7 +269,7 @@ fn race_object(race: &RaceReport, option_prefix: &str) -> String {
     if let Some(reason) = reason {
         object["cause"] = reason.name().into();
         object["reason"] = reason.as_str().into();
-        object["advice"] = race.race.advice(reason, option_prefix).into();
+        object["advice"] = race.race.advice(reason, race.age, option_prefix).into();
     }
     line(&object)
 }

@@ -22,12 +22,14 @@ pub mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
+use std::time::Duration;
 
 use rowlock_model::Dialect;
 use rowlock_model::blame::{self, Blame};
 use rowlock_model::cause::ChangeKind;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
+use rowlock_model::live::rough_duration_text;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::Violation;
 
@@ -156,16 +158,24 @@ pub struct Race {
 impl Race {
     /// Returns what the user can do about the `reason` for which this race was skipped or cut
     /// short. This is [`Reason::advice`], except for more specific advice for two requests of one
-    /// test.
-    fn advice(&self, reason: &Reason, prefix: &str) -> String {
-        match reason {
-            Reason::Departed(_) if self.basis.opponent == Opponent::SameTest => {
-                "both requests of a pair start from the same rows, so have the test create the users \
-                 and the rows that both need before it sends the first request"
-                    .to_owned()
-            }
-            _ => reason.advice(prefix),
+    /// test. If a request has behaved differently than in its test, the advice begins with expired
+    /// tokens and the [`age`](RaceReport::age) of the request.
+    fn advice(&self, reason: &Reason, age: Duration, prefix: &str) -> String {
+        if !matches!(reason, Reason::Departed(_)) {
+            return reason.advice(prefix);
         }
+        let other_causes = if self.basis.opponent == Opponent::SameTest {
+            "both requests of a pair start from the same rows, so have the test create the users \
+             and the rows that both need before it sends the first request"
+                .to_owned()
+        } else {
+            reason.advice(prefix)
+        };
+        format!(
+            "a token may have expired, because the request was sent again {} after its test, so \
+             give the tokens of your tests a lifetime that outlasts the scan; {other_causes}",
+            rough_duration_text(age.as_millis() as u64)
+        )
     }
 }
 
@@ -186,6 +196,8 @@ pub struct RaceReport {
     /// Whether a request has a successful status, although a write of it fails, is rolled back or
     /// matches no row even without concurrency. The application may have refused that request.
     pub has_uncommitted_write: bool,
+    /// The time from the recording of the requests in their tests to the end of the race.
+    pub age: Duration,
     /// The total work for this race, including its serial runs and the trials of fixes.
     pub cost: Cost,
 }
@@ -200,6 +212,7 @@ impl RaceReport {
             server: None,
             runs: 0,
             has_uncommitted_write: false,
+            age: Duration::ZERO,
             cost: Cost::default(),
         }
     }

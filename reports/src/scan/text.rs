@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anstyle::Style;
 
@@ -347,12 +348,13 @@ fn reasons(
         REASONS_SHOWN
     };
     let rest = groups.split_off(shown.min(groups.len()));
-    let advice = |(reason, group): &(&Reason, Account<'_>)| {
+    let advice_at = |(reason, group): &(&Reason, Account<'_>), age| {
         let first = group.races().next();
-        first.map(|report| report.race.advice(reason, findings.scan.option_prefix))
+        first.map(|report| report.race.advice(reason, age, findings.scan.option_prefix))
     };
+    let advice = |group: &(&Reason, Account<'_>)| advice_at(group, Duration::ZERO);
     // Reasons that have the same advice are listed together, and that advice is printed once after
-    // them.
+    // them, with the age of their oldest request.
     let order = Vec::from_iter(groups.iter().map(advice));
     groups.sort_by_key(|group| order.iter().position(|other| *other == advice(group)));
     for alike in groups.chunk_by(|a, b| advice(a) == advice(b)) {
@@ -367,7 +369,9 @@ fn reasons(
                 lines.extend(group.races().map(name));
             }
         }
-        lines.extend(advice(&alike[0]).map(|advice| format!("    advice: {advice}")));
+        let races = alike.iter().flat_map(|(_, group)| group.races());
+        let age = races.map(|report| report.age).max().unwrap_or_default();
+        lines.extend(advice_at(&alike[0], age).map(|advice| format!("    advice: {advice}")));
     }
     if !rest.is_empty() {
         lines.push(format!(

@@ -391,6 +391,7 @@ impl<'a> Racer<'a> {
         let timeout = is_out_of_time.then_some(Reason::OutOfTime);
         let interruption = supervise::is_interrupted().then_some(Reason::Interrupted);
         report.coverage = coverage(&report, ending, interruption.or(timeout));
+        report.age = spec.age();
         Ok(report)
     }
 }
@@ -511,6 +512,9 @@ impl RaceAttempt<'_> {
             if context.options.since.is_none() && lock(context.results).announce(spec, occurrence) {
                 context.observer.found(self.report, occurrence);
             }
+        }
+        if let Some(departure) = backend.late_departure() {
+            return Ok(Err(Reason::Departed(departure)));
         }
         if self.assignment.tries_fixes {
             options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;

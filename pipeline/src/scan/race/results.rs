@@ -216,7 +216,10 @@ impl Results {
             // The second search could not start, for example because the budget is used up or the
             // test's login tokens have expired. The results of the first search still count.
             (Some(earlier), Coverage::Skipped(reason)) => {
-                report = earlier;
+                report = RaceReport {
+                    age: report.age,
+                    ..earlier
+                };
                 report.coverage = Coverage::CutShort(reason);
             }
             (Some(earlier), _) => {

@@ -1,6 +1,7 @@
 //! Describes a race that is ready to run.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::Swap;
@@ -177,6 +178,13 @@ impl RaceSpec {
         let replacements = self.race.basis.replacements().iter();
         let substitutes = replacements.map(|replacement| replacement.substitute.clone());
         Vec::from_iter(recorded.chain(substitutes)).join("\n")
+    }
+
+    /// Returns the time since the earlier of the requests was recorded.
+    pub(crate) fn age(&self) -> Duration {
+        let replays = self.requests.iter().flat_map(|request| &request.replay);
+        let ages = replays.filter_map(|replay| replay.state.read_at.elapsed().ok());
+        ages.max().unwrap_or_default()
     }
 
     /// Returns how far the timestamps in the initial rows must move if the race starts now.

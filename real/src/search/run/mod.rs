@@ -158,6 +158,8 @@ pub(crate) struct SerialRecord {
     /// The groups of the processes that failed, each with an explanation.
     pub(crate) failures: Vec<(Arc<str>, String)>,
     pub(crate) errors: Errors,
+    /// Describes a write that a request was [expected](SerialPlan::expected) to send, but has omitted.
+    pub(crate) omitted_write: Option<String>,
 }
 
 impl SerialRecord {

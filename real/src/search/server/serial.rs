@@ -61,9 +61,9 @@ impl Execution<'_> {
             if let Some(known) = plan.expected.get(position) {
                 let checked = self.check_turn(case, known);
                 if let Some(watch) = watch.as_deref_mut() {
-                    self.watch_turn(watch, known, position, matches!(checked, Ok(true)))?;
+                    self.watch_turn(watch, known, position, matches!(checked, Ok(None)))?;
                 }
-                checked?;
+                record.omitted_write = record.omitted_write.or(checked?);
             }
             if !has_ended {
                 record.waiter = Some(turn.process);
@@ -193,12 +193,11 @@ impl Execution<'_> {
         })
     }
 
-    /// Compares what a request has just done with what it did in its test. Returns true if they
-    /// agree. Returns false if the request has only omitted one of its writes, which makes the
+    /// Compares what a request has just done with what it did in its test. Returns `None` if they
+    /// agree, and a description if the request has only omitted one of its writes, which makes the
     /// search incomplete. Fails with an explanation if it got another status or committed no write
     /// at all, since racing it would then test the wrong code.
-    fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<bool, Halt> {
-        const DETAIL_CHARS_MAX: usize = 200;
+    fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<Option<String>, Halt> {
         let process = turn.process;
         let known = turn.status;
         let requests = case.processes[process].http_requests();
@@ -218,18 +217,22 @@ impl Execution<'_> {
         };
         let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
         let statements = statements.map(|statement| &*statement.sql);
+        let body = response.as_ref().map(|response| &*response.body);
+        let body = body.filter(|body| !body.starts_with('<'));
         match turn.departure(&[result], statements, case.database) {
-            None => return Ok(true),
+            None => return Ok(None),
             Some(Departure::Unwritten(verb, table)) => {
                 let reason = describe_unwritten(title, verb, &table);
                 let leftover = Leftover::new(LeftoverKind::Unexercised, &reason);
                 self.histories.leave_out(leftover);
-                return Ok(false);
+                return Ok(Some(reason));
             }
             Some(Departure::NoWrite) => {
+                // An application that refuses a request with its usual status says why in the body.
+                let detail = quote(body.filter(|_| !is_call(title)));
                 return Err(Halt::departed(format!(
                     "{title} wrote to the database in the test, but committed nothing when it was \
-                     sent again"
+                     sent again{detail}"
                 )));
             }
             Some(Departure::Status) => {}
@@ -244,22 +247,25 @@ impl Execution<'_> {
         let error = log
             .lines()
             .rfind(|line| line.starts_with(char::is_alphabetic));
-        let refusal =
-            response.filter(|r| matches!(r.status, Ok(400..)) && !r.body.starts_with('<'));
-        let detail = error.or(refusal.as_ref().map(|response| &*response.body));
-        let detail = String::from_iter(
-            redact::mask(detail.unwrap_or(""))
-                .chars()
-                .take(DETAIL_CHARS_MAX),
-        );
-        let separator = if detail.is_empty() { "" } else { ": " };
+        let refusal = body.filter(|_| matches!(status, Some(Ok(400..))));
+        let detail = quote(error.or(refusal));
         let departure = if is_call(title) {
             "ended differently than in the test when it was run again".to_owned()
         } else {
             format!("got status {known} in the test, but {outcome} when it was sent again")
         };
-        Err(Halt::departed(format!(
-            "{title} {departure}{separator}{detail}"
-        )))
+        Err(Halt::departed(format!("{title} {departure}{detail}")))
     }
+}
+
+/// Returns a colon and the beginning of a text of the application, with its secrets masked. The
+/// result is empty if there is no such text.
+fn quote(text: Option<&str>) -> String {
+    const CHARS_MAX: usize = 200;
+    let masked = redact::mask(text.unwrap_or(""));
+    let separator = if masked.is_empty() { "" } else { ": " };
+    separator
+        .chars()
+        .chain(masked.chars().take(CHARS_MAX))
+        .collect()
 }

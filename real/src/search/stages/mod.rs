@@ -48,7 +48,7 @@ use self::reproduce::{is_artifact, reproduce};
 pub(super) use self::results::StageResults;
 pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
 use super::run::{Order, Prefix, Processes, Runner, optional};
-use crate::halt::Halt;
+use crate::halt::{Halt, ProxyError};
 
 /// Searches a case. The findings after which the search has continued are stored in `results`. The
 /// returned verdict does not include them: it is the violation that has ended the search, or else
@@ -104,6 +104,7 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
         // Each gets the request that the other has had so far. Otherwise the state that only the
         // second request leaves in memory might never affect a run.
         results.serial.run_control(runner, Processes::Exchanged)?;
+        results.serial.check_known_turns(runner)?;
         Ok(results.search.verdict())
     });
     // The violation stands however the search of the other rows has ended.
@@ -162,7 +163,15 @@ fn add_findings(
         let repeated = reproduce(runner, options, &mut results.serial, &found)?;
         findings.has_unreproduced |= !repeated.iter().any(|second| found.is_reproduced_by(second));
         if let Some(violation) = repeated {
-            findings.add(found, violation);
+            let checked = results.serial.check_known_turns(runner);
+            // A reproduced finding must not be lost just because a limit has stopped this check.
+            if !matches!(
+                checked,
+                Err(Halt::Error(ProxyError::Departed(_)) | Halt::Retry(_))
+            ) {
+                findings.add(found, violation);
+            }
+            checked?;
         }
     }
     Ok(has_new)

@@ -129,11 +129,11 @@ impl<'a> StageResults<'a> {
                 let varies = self.serial.variation.evidence.is_some();
                 Ok(self.search.stopped(reason, has_unreproduced || varies))
             }
-            // Keep the findings if the database server is lost, or if Ctrl-C has caused an error by
-            // also ending the programs.
+            // Keep the findings if the database server is lost, if a token has expired since they
+            // were checked, or if Ctrl-C has caused an error by also ending the programs.
             Err(Halt::Error(error))
                 if self.findings.violations().next().is_some()
-                    && (matches!(error, ProxyError::Server(_))
+                    && (matches!(error, ProxyError::Server(_) | ProxyError::Departed(_))
                         || check_interrupt(self.options.interrupt).is_err()) =>
             {
                 Ok(Verdict::stopped(error.to_string()))

@@ -42,6 +42,9 @@ pub(crate) struct SerialRuns {
     delayed: Vec<Vec<SerialRun>>,
     /// The orders that have ended.
     orders: Vec<Vec<Turn>>,
+    /// The beginnings of the orders in which requests have behaved as in their tests, each with those
+    /// results.
+    known: Vec<(Vec<Turn>, Vec<KnownTurn>)>,
     /// The label of a process that has not ended in some order.
     waiter: Option<Arc<str>>,
     /// The groups of identical processes in which some process has failed in every serial order
@@ -213,6 +216,10 @@ impl SerialRuns {
             self.waiter = Some(Arc::clone(&case.processes[process].label));
             return Ok(());
         }
+        if !expected.is_empty() && record.omitted_write.is_none() {
+            let beginning = order.iter().take(expected.len()).cloned();
+            self.known.push((beginning.collect(), expected.to_vec()));
+        }
         if self.orders.is_empty() {
             self.failing = record.failures;
         } else {
@@ -280,6 +287,25 @@ impl SerialRuns {
         };
         let plan = SerialPlan::new(&self.orders[0], processes);
         runner.run_control(&plan, first).map(Some)
+    }
+
+    /// Sends the requests of a scan again without concurrency, and fails if they no longer behave as
+    /// in their tests. A token that has expired during the search would otherwise look like a race, or
+    /// hide one. An expired token stays expired, so this check vouches for all earlier runs.
+    ///
+    /// Application servers that keep running have their [control runs](Self::run_control) instead.
+    pub(super) fn check_known_turns(&self, runner: &mut dyn Runner) -> Result<(), Halt> {
+        if runner.is_warm() {
+            return Ok(());
+        }
+        for (order, expected) in &self.known {
+            let mut plan = SerialPlan::new(order, Processes::Unrecorded);
+            plan.expected = expected;
+            if let Some(reason) = runner.run_serial(&plan)?.omitted_write {
+                return Err(Halt::departed(reason));
+            }
+        }
+        Ok(())
     }
 
     /// Compares an outcome with the serial runs so far, and returns how it differs. Returns `None`

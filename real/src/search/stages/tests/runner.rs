@@ -31,6 +31,8 @@ const MAX_CALLS: usize = 1_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Serial,
+    /// A serial run in which requests must have the results that they had in their test.
+    Checked,
     Perturbed,
     Control(Processes),
     /// A concurrent run without a prescribed order, in which the processes alternate after every
@@ -324,8 +326,10 @@ impl Runner for ModelRunner {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let call = if plan.is_perturbed {
             Call::Perturbed
-        } else {
+        } else if plan.expected.is_empty() {
             Call::Serial
+        } else {
+            Call::Checked
         };
         self.take_turns(call, plan)
     }

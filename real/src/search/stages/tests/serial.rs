@@ -33,10 +33,43 @@ fn the_order_of_a_test_comes_first_and_must_repeat_its_results() {
         let test = test_with_turns(&[(1, AsListed), (0, position)]);
         let mut runner = ModelRunner::new(&[ATOMIC_UPDATE, &[Increment("x")]]).scanning(test);
         runner.check();
-        assert_eq!(
-            runner.serial_orders,
-            [(vec![1, 0], in_test_order), (vec![0, 1], in_other_order)]
-        );
+        let known = [in_test_order.clone(), in_other_order.clone()];
+        let mut expected = vec![(vec![1, 0], in_test_order), (vec![0, 1], in_other_order)];
+        // The requests with known results are sent once more after the search.
+        let repeated = known.into_iter().filter(|turns| !turns.is_empty());
+        expected.extend(repeated.map(|turns| (turns.clone(), turns)));
+        assert_eq!(runner.serial_orders, expected);
+    }
+}
+
+#[test]
+fn a_token_that_expires_during_a_race_gives_neither_a_false_finding_nor_a_pass() {
+    for program in [ATOMIC_UPDATE, LOST_UPDATE] {
+        let test = || test_with_turns(&[(0, TurnPosition::AsListed)]);
+        let mut undisturbed = twice(program).scanning(test());
+        let kinds = |result: &Exploration| {
+            Vec::from_iter(result.violations().map(|each| each.finding.clone()))
+        };
+        let findings = kinds(&undisturbed.check_all());
+        for valid_calls in 1..undisturbed.log.len() {
+            let has_expired = move |log: &[Call]| log.len() > valid_calls;
+            // Only a run with expectations notices that the request is refused.
+            let is_checked = move |log: &[Call]| has_expired(log) && log.ends_with(&[Checked]);
+            let mut runner = twice(program)
+                .scanning(test())
+                .substituting(Box::new(has_expired), &[Read("y"), RespondIf(0, 401)])
+                .halting(Box::new(is_checked), Halt::departed("expired".to_owned()));
+            match runner.try_check(keep_going) {
+                Err(error) => assert!(matches!(error, ProxyError::Departed(_)), "{error}"),
+                Ok(result) => {
+                    assert_eq!(
+                        why_incomplete(&result.verdict_without_violations()),
+                        "expired"
+                    );
+                    assert_eq!(kinds(&result), findings, "after {valid_calls} calls");
+                }
+            }
+        }
     }
 }
 
