@@ -287,8 +287,10 @@ def _add_settings(recorded: Request) -> None:
 
 @functools.cache
 def _choices(model: Any) -> list[str]:
+    # A field without a column need not be a `Field`, and may lack the attribute `choices`.
+    fields = model._meta.concrete_fields
     # Choices that are not a list come from a function, which could run a query.
-    listed = [each for each in model._meta.fields if isinstance(each.choices, (list, tuple))]
+    listed = [each for each in fields if isinstance(each.choices, (list, tuple))]
     values = (value for each in listed for value, _ in each.flatchoices)
     return [str.__str__(value) for value in values if isinstance(value, str)]
 
