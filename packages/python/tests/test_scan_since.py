@@ -13,6 +13,9 @@ from pathlib import Path
 
 import pytest
 from search_path import python_path_with
+from sqlalchemy import create_engine
+from sqlalchemy.pool import NullPool
+from test_scan_sqlalchemy import postgres  # noqa: F401
 
 from rowlock._scan import edits, launch, plugin
 
@@ -290,6 +293,30 @@ def test_the_base_does_not_use_a_database_that_the_tests_keep(scan, tmp_path):
         ("src/bank/models.py", "unique=True", ""),
     )
     assert (status, routes, list(tmp_path.glob("kept*"))) == (1, ["POST /join"], [kept])
+
+
+# This program ends with connections forbidden, as a run with pytest-django 4.8 does.
+KEEPING_RUN = """
+import sys, django
+from django.conf import settings
+from django.db import connection
+from django.db.backends.base.base import BaseDatabaseWrapper
+from rowlock._scan import reruns
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app"}
+settings.configure(DATABASES={"default": {**database, "HOST": sys.argv[1], "PORT": 5432}})
+django.setup()
+reruns._avoid_kept_databases()
+print(connection.creation.create_test_db(verbosity=0, keepdb=True))
+BaseDatabaseWrapper.ensure_connection = None
+"""
+
+
+def test_the_database_of_the_base_is_destroyed_although_access_is_forbidden(postgres):  # noqa: F811
+    command = [sys.executable, "-c", KEEPING_RUN, postgres.query["host"]]
+    name = subprocess.check_output(command, text=True).strip()
+    with create_engine(postgres, poolclass=NullPool).connect() as connection:
+        names = connection.exec_driver_sql("SELECT datname FROM pg_database").scalars().all()
+    assert name.endswith("_rowlock_base") and name not in names
 
 
 @pytest.mark.long

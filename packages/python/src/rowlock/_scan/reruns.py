@@ -12,7 +12,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -83,16 +83,28 @@ def _avoid_kept_databases() -> None:
             connection.settings_dict["TEST"]["NAME"] = f"{name}_rowlock_base"
             keywords["autoclobber"] = True
             # With `--reuse-db`, pytest-django never asks Django to destroy the database.
-            original = connection.settings_dict["NAME"]
-            atexit.register(_destroy, creation, f"{name}_rowlock_base", original)
+            atexit.register(_destructor(creation))
         return create(creation, *arguments, **keywords)
 
     BaseDatabaseCreation.create_test_db = create_own
 
 
-def _destroy(creation: Any, name: str, original: str) -> None:
-    creation.connection.settings_dict["NAME"] = name
-    creation.destroy_test_db(original, verbosity=0)
+def _destructor(creation: Any) -> Callable[[], None]:
+    """Returns a function that destroys the test database which Django is about to create."""
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    settings = creation.connection.settings_dict
+    original, name = settings["NAME"], settings["TEST"]["NAME"]
+    # pytest-django forbids connections by replacing this method. It permits them while the database
+    # is created, but its older versions still forbid them when the process exits.
+    ensure_connection = BaseDatabaseWrapper.ensure_connection
+
+    def destroy() -> None:
+        BaseDatabaseWrapper.ensure_connection = ensure_connection
+        creation.connection.settings_dict["NAME"] = name
+        creation.destroy_test_db(original, verbosity=0)
+
+    return destroy
 
 
 def invocation(words: Sequence[str], directory: Path) -> dict[str, object]:
