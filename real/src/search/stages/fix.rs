@@ -69,6 +69,8 @@ pub(crate) fn try_fix(
                 return Ok(verdict);
             }
         }
+        // Any fix would hold if the requests were refused, because their token has expired.
+        serial.check_known_turns(runner)?;
         Ok(search.verdict())
     })
 }

@@ -168,3 +168,14 @@ fn a_trial_survives_a_retry_but_does_not_hold_after_a_limit_or_a_gap() {
     };
     assert_eq!(why_incomplete(&runner.try_fix(None, &[])), "a timer fired");
 }
+
+#[test]
+fn a_trial_does_not_hold_if_a_token_expires_after_its_serial_runs() {
+    let mut runner = twice(LOCKED_UPDATE)
+        .scanning(test_with_turns(&[(0, TurnPosition::AsListed)]))
+        .halting(nth(2, Checked), Halt::departed("expired".to_owned()));
+    let result = runner.with_options(|runner, options| {
+        try_fix(runner, &mut StageResults::new(&options), None, &[])
+    });
+    assert!(matches!(result, Err(Halt::Error(ProxyError::Departed(_)))));
+}
