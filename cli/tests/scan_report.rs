@@ -975,7 +975,7 @@ fn a_pull_request_does_not_pass_if_no_request_to_a_changed_route_has_succeeded()
 #[test]
 fn the_race_of_a_refused_request_does_not_hide_that_a_similar_one_was_skipped() {
     let refused = RaceReport {
-        has_uncommitted_write: true,
+        uncommitted: rowlock_reports::scan::Uncommitted::Part,
         ..race(&["POST /a"], Vec::new())
     };
     let skipped = RaceReport::skipped(refused.race.clone(), "it hangs".to_owned());

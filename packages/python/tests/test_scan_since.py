@@ -231,6 +231,21 @@ def test_a_request_that_is_rolled_back_does_not_stand_for_one_that_succeeds(scan
     assert scan(NO_LOCK)[:2] == (1, ["POST /withdraw"])
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        ("- 10)", "- 10)\n        transaction.set_rollback(True)"),
+        ("objects.update(balance=a", "objects.filter(visits=1).update(balance=a"),
+    ],
+    ids=["savepoint", "no-row"],
+)
+def test_a_changed_route_whose_requests_commit_nothing_is_not_raced(scan, refusal):
+    base = [(VIEWS, *refusal), (VIEWS, "def withdraw", "@transaction.atomic\ndef withdraw")]
+    status, _, summary = scan(NO_LOCK, base=base)
+    assert (status, summary["failed_routes"]) == (3, ["POST /withdraw"])
+
+
 # Only the tests use SQLite, so this refuses the request whenever a race sends it.
 EXPIRY = """def withdraw(request):
     if transaction.get_connection().vendor != "sqlite":

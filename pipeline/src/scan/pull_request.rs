@@ -151,7 +151,7 @@ impl PullRequest<'_, '_> {
         self.summary.changed_routes = recording.selection.changed_routes(notes);
         recording
             .notes
-            .require_success(&self.summary.changed_routes);
+            .require_success(&self.summary.changed_routes, &scan.standings());
         report.cost += self.evidence.cost;
         report.change = Some(self.summary);
         Ok(report)

@@ -28,13 +28,8 @@ impl<'a> Account<'a> {
     /// refused comes last, so that it does not hide the skipped race of a request that succeeds.
     pub(super) fn of(scan: &'a ScanReport) -> Account<'a> {
         let mut entries = Vec::from_iter(scan.races.iter().map(|race| (race, Unit::Additional)));
-        entries.sort_by_key(|(race, _)| {
-            (
-                race.has_uncommitted_write,
-                skip(race).is_some(),
-                cut(race).is_some(),
-            )
-        });
+        entries
+            .sort_by_key(|(race, _)| (race.uncommitted, skip(race).is_some(), cut(race).is_some()));
         let mut represented = BTreeSet::new();
         for (RaceReport { race, .. }, unit) in &mut entries {
             let is_copy = race.routes.len() == 1 && race.basis.is_repetition();

@@ -90,7 +90,8 @@ pub struct ScanReport {
     pub unraced_pairs: usize,
     /// The routes, such as `POST /orders`, for which every request got an error status or no
     /// response. Excluded routes are not listed. Neither are `GET`, `HEAD` and `OPTIONS` requests,
-    /// unless they go to a [changed route](ChangeReport::changed_routes).
+    /// unless they go to a [changed route](ChangeReport::changed_routes). A changed route is also
+    /// listed if none of its requests with a successful status has committed a write.
     pub failed_routes: Vec<String>,
     /// Whether the scan has run only one part of the races, because of `--shard`.
     pub is_shard: bool,
@@ -193,13 +194,24 @@ pub struct RaceReport {
     pub server: Option<String>,
     /// The number of concurrent runs.
     pub runs: u64,
-    /// Whether a request has a successful status, although a write of it fails, is rolled back or
-    /// matches no row even without concurrency. The application may have refused that request.
-    pub has_uncommitted_write: bool,
+    /// The writes that a request with a successful status does not commit even without concurrency.
+    pub uncommitted: Uncommitted,
     /// The time from the recording of the requests in their tests to the end of the race.
     pub age: Duration,
     /// The total work for this race, including its serial runs and the trials of fixes.
     pub cost: Cost,
+}
+
+/// How many writes of a request fail, are rolled back or match no row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Uncommitted {
+    /// The request commits a write to each table to which it sends one.
+    Nothing,
+    /// The request commits other writes. The application may have refused it and logged the refusal,
+    /// or may have accepted it and found no row for an optional write.
+    Part,
+    /// The request has no effect, so the application has refused it despite its status.
+    Everything,
 }
 
 impl RaceReport {
@@ -211,7 +223,7 @@ impl RaceReport {
             coverage: Coverage::Skipped(reason.into()),
             server: None,
             runs: 0,
-            has_uncommitted_write: false,
+            uncommitted: Uncommitted::Nothing,
             age: Duration::ZERO,
             cost: Cost::default(),
         }

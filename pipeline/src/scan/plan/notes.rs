@@ -11,7 +11,7 @@ use rowlock_reports::scan::{Reason, ScanReport};
 
 use super::planner::{identity, is_left_out};
 use crate::scan::options::{ScanOptions, hash};
-use crate::scan::request::capture::{Captured, NoteId, Origin, Test};
+use crate::scan::request::capture::{Captured, NoteId, Origin, Standing, Test};
 use crate::scan::rows::shape::{self, Usage, Vocabulary};
 
 /// The facts that follow from the route and the statements of a request.
@@ -232,8 +232,23 @@ impl Notes {
         names
     }
 
-    /// Has the report name each of these routes to which no request has succeeded.
-    pub(crate) fn require_success(&mut self, routes: &BTreeSet<String>) {
+    /// Has the report name each of these routes to which no request has succeeded. A successful status
+    /// does not count if the `standings` show that the application has refused all such requests that
+    /// write and can be raced.
+    pub(crate) fn require_success(
+        &mut self,
+        routes: &BTreeSet<String>,
+        standings: &BTreeMap<NoteId, Standing>,
+    ) {
+        for route in routes {
+            let candidates = self.writers().filter(|(_, note)| {
+                note.endpoint == *route && !note.has_failed && note.obstacle.is_none()
+            });
+            let known = Vec::from_iter(candidates.map(|(id, _)| standings.get(&id)));
+            if !known.is_empty() && known.iter().all(|each| *each == Some(&Standing::Refused)) {
+                self.successful_routes.remove(route);
+            }
+        }
         self.failed_routes.extend(routes.iter().cloned());
     }
 

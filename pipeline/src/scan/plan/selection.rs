@@ -500,6 +500,27 @@ mod tests {
     }
 
     #[test]
+    fn a_changed_route_has_not_succeeded_if_all_its_requests_were_refused() {
+        for (second, has_failed) in [
+            (Some(Standing::Refused), true),
+            (Some(Standing::Uncommitted), false),
+            (Some(Standing::Stands), false),
+            (None, false),
+        ] {
+            let mut recorded = test(&[("POST", "/pay", BUY); 3]);
+            recorded.requests[2].status = 409;
+            let (mut notes, _) = select(&mut recorded, Some("main"));
+            let mut standings =
+                BTreeMap::from([((0, 0), Standing::Refused), ((0, 2), Standing::Stands)]);
+            standings.extend(second.map(|standing| ((0, 1), standing)));
+            notes.require_success(&["POST /pay".to_owned()].into(), &standings);
+            let mut report = ScanReport::default();
+            notes.count(&mut report);
+            assert_eq!(report.failed_routes == ["POST /pay"], has_failed);
+        }
+    }
+
+    #[test]
     fn a_missing_partner_does_not_mark_the_race_against_a_copy_as_skipped() {
         for (need, skipped) in [(Need::Pair, 0), (Need::Own, 1)] {
             let (notes, mut selection) = select(&mut test(&[("POST", "/pay", BUY)]), None);

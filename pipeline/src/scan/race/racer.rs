@@ -17,7 +17,7 @@ use rowlock_reports::blame::has_check;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::{
-    AbsentLock, Cost, Coverage, FindingKind, Occurrence, RaceReport, Reason,
+    AbsentLock, Cost, Coverage, FindingKind, Occurrence, RaceReport, Reason, Uncommitted,
 };
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
@@ -491,8 +491,9 @@ impl RaceAttempt<'_> {
         }
         self.report.runs = found.counts.runs();
         let serial = backend.serial_participants();
-        let mut turns = spec.known_turns.iter();
-        self.report.has_uncommitted_write = turns.any(|turn| has_uncommitted_write(turn, &serial));
+        for turn in &spec.known_turns {
+            self.report.uncommitted = self.report.uncommitted.max(uncommitted(turn, &serial));
+        }
         for request in &spec.requests {
             if let Some(note) = request.caller.transaction_note(&request.endpoint()) {
                 context.note(note);
@@ -631,14 +632,25 @@ impl RaceAttempt<'_> {
     }
 }
 
-/// Returns whether the processes of the `serial` runs show that a request does not commit all writes
-/// that it has sent in its test. A request with an error status is not expected to commit any.
-fn has_uncommitted_write(turn: &KnownTurn, serial: &[Participant]) -> bool {
-    let commits_all = |process: &Participant| {
-        let mut tables = turn.targets.iter().map(|(_, table)| table);
-        process.writes > 0 && tables.all(|table| process.summary.has_achieved_write(table))
+/// Returns how many of the writes that a request has sent in its test are not committed by the
+/// processes of the `serial` runs. A request with an error status is not expected to commit any.
+fn uncommitted(turn: &KnownTurn, serial: &[Participant]) -> Uncommitted {
+    let of_process = |process: &Participant| {
+        let is_achieved = |(_, table): &(_, String)| process.summary.has_achieved_write(table);
+        if process.writes == 0 {
+            Uncommitted::Everything
+        } else if turn.targets.iter().all(is_achieved) {
+            Uncommitted::Nothing
+        } else if turn.targets.iter().any(is_achieved) {
+            Uncommitted::Part
+        } else {
+            Uncommitted::Everything
+        }
     };
-    turn.writes && !serial.is_empty() && !serial.iter().any(commits_all)
+    let least = serial.iter().map(of_process).min();
+    least
+        .filter(|_| turn.writes)
+        .unwrap_or(Uncommitted::Nothing)
 }
 
 /// Returns whether a finding is of a kind for which the scan tries fixes. It tries none for a result
@@ -729,6 +741,7 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
 #[cfg(test)]
 mod tests {
     use rowlock_model::blame::{BlameKind, BlamedStatement};
+    use rowlock_model::sql_text::Verb;
     use rowlock_model::{Dialect, QueryResult};
     use rowlock_oracle::Exchange;
 
@@ -768,8 +781,12 @@ mod tests {
 
     #[test]
     fn a_write_is_uncommitted_if_it_is_rolled_back_or_changes_no_row() {
-        let turn = &spec("a").known_turns[0];
-        for (script, affected, expected) in [
+        use Uncommitted::{Everything, Nothing, Part};
+        let mut turn = spec("a").known_turns.remove(0);
+        turn.targets = vec![(Verb::Update, "seat".to_owned())];
+        let mut logging = turn.clone();
+        logging.targets.push((Verb::Insert, "log".to_owned()));
+        for (script, affected, is_uncommitted) in [
             ("UPDATE seat SET owner = 1", 1, false),
             ("UPDATE seat SET owner = 1", 0, true),
             ("DELETE FROM seat", 0, false),
@@ -780,7 +797,6 @@ mod tests {
                 true,
             ),
         ] {
-            // The request also commits a row of a log, whether or not it is refused.
             let mut process = Participant {
                 group: "request".into(),
                 answers: Vec::new(),
@@ -801,8 +817,24 @@ mod tests {
                 is_in_transaction: false,
             };
             process.summary.record(&exchange, Dialect::Postgres);
+            let alone = uncommitted(&turn, &[process.clone()]);
+            // This request also commits a row of a log, whether or not it is refused.
+            let log = Exchange {
+                sql: "INSERT INTO log VALUES (1)",
+                replies: &[QueryResult {
+                    affected: 1,
+                    ..QueryResult::default()
+                }],
+                ..exchange
+            };
+            process.summary.record(&log, Dialect::Postgres);
+            let expected = if is_uncommitted {
+                (Everything, Part)
+            } else {
+                (Nothing, Nothing)
+            };
             assert_eq!(
-                has_uncommitted_write(turn, &[process]),
+                (alone, uncommitted(&logging, &[process])),
                 expected,
                 "{script}"
             );

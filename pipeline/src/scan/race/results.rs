@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_reports::scan::{
     Cost, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport,
-    count_routes,
+    Uncommitted, count_routes,
 };
 
 use crate::scan::plan::queue::Position;
@@ -226,7 +226,7 @@ impl Results {
                 report.keep_occurrences(earlier.occurrences);
                 // If the second search was stopped early, the runs of the first search still count.
                 report.runs = report.runs.max(earlier.runs);
-                report.has_uncommitted_write |= earlier.has_uncommitted_write;
+                report.uncommitted = report.uncommitted.max(earlier.uncommitted);
             }
             // Another machine would run this race, so the scan must not pass without it.
             (None, Coverage::Skipped(Reason::Machine { .. })) => {}
@@ -367,8 +367,11 @@ fn standing(report: &RaceReport) -> Standing {
         Coverage::Skipped(reason) if reason.is_external() => Standing::Stands,
         Coverage::Skipped(Reason::Machine { .. }) => Standing::Stands,
         Coverage::Skipped(_) => Standing::Skipped,
-        _ if report.has_uncommitted_write => Standing::Uncommitted,
-        _ => Standing::Stands,
+        _ => match report.uncommitted {
+            Uncommitted::Nothing => Standing::Stands,
+            Uncommitted::Part => Standing::Uncommitted,
+            Uncommitted::Everything => Standing::Refused,
+        },
     }
 }
 
@@ -443,14 +446,16 @@ mod tests {
 
     #[test]
     fn only_a_request_that_stands_for_its_group_replaces_a_skipped_one() {
+        use Uncommitted::{Everything, Nothing, Part};
         let departed = || Coverage::Skipped(Reason::Departed(String::new()));
-        for (coverage, has_uncommitted_write, expected, reports) in [
-            (Coverage::Complete, false, Standing::Stands, 1),
-            (Coverage::Complete, true, Standing::Uncommitted, 2),
-            (departed(), false, Standing::Skipped, 2),
+        for (coverage, uncommitted, expected, reports) in [
+            (Coverage::Complete, Nothing, Standing::Stands, 1),
+            (Coverage::Complete, Part, Standing::Uncommitted, 2),
+            (Coverage::Complete, Everything, Standing::Refused, 2),
+            (departed(), Nothing, Standing::Skipped, 2),
         ] {
             let second = RaceReport {
-                has_uncommitted_write,
+                uncommitted,
                 ..report(coverage)
             };
             let mut results = Results::default();

@@ -150,6 +150,8 @@ pub(crate) enum Standing {
     Stands,
     /// The request was raced, but one of its writes failed, was rolled back or matched no row.
     Uncommitted,
+    /// The request was raced, but all its writes failed, were rolled back or matched no row.
+    Refused,
     /// The race was skipped, for a reason that need not apply to a similar request.
     Skipped,
 }
