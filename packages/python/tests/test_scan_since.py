@@ -260,6 +260,26 @@ def test_a_refusal_with_the_usual_status_is_quoted_with_the_age_of_its_request(s
     assert re.match(r"a token may have expired, .* sent again (?!0 s)\d", skipped["advice"])
 
 
+# The request waits for the expiry if the balance is negative, which it is only in the search for a
+# limit. On a slow machine the token expires earlier, and the result is the same.
+TOKEN = "import time\nAccount.expiry = time.time() + 15\nclass Member"
+LATE_EXPIRY = """def withdraw(request):
+    from time import sleep, time
+    is_negative = Account.objects.get().balance < 0
+    while is_negative and time() < Account.expiry:
+        sleep(0.1)
+    if time() >= Account.expiry and transaction.get_connection().vendor != "sqlite":
+        return HttpResponse("the token has expired")"""
+
+
+@pytest.mark.long
+def test_a_token_that_expires_in_the_search_for_a_limit_prevents_a_pass(scan, tmp_path):
+    base = [("src/bank/models.py", "class Member", TOKEN)]
+    assert scan((VIEWS, "def withdraw(request):", LATE_EXPIRY), base=base)[:2] == (3, [])
+    report = (tmp_path / "report.json").read_text()
+    assert re.search("a token may have expired.*when the scan looked for a limit", report)
+
+
 def test_a_change_of_tests_and_comments_is_not_even_noted(scan):
     status, _, summary = scan((SUITE, "< 400", "< 300"), (VIEWS, "def join", "# Joins\ndef join"))
     assert (status, summary["requests"]) == (0, 0)

@@ -8,7 +8,7 @@ mod rival;
 use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
-use rowlock_oracle::{AnswerKind, compared_columns};
+use rowlock_oracle::{AnswerKind, TurnResult, compared_columns};
 use rowlock_program::Scanning;
 use rowlock_real::proxy::ProxyError;
 use rowlock_real::search::ProbedTurn;
@@ -55,6 +55,21 @@ fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
     answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled && !is_refusal)
 }
 
+/// Returns whether the request `turn` of a probe has got another status than the first request of
+/// `spec` in its test, or has omitted one of the writes that it has sent there.
+fn departs(spec: &RaceSpec, turn: &ProbedTurn) -> bool {
+    let result = TurnResult {
+        status: turn.status(),
+        // A write may have been rolled back in the test too, so only the statements are compared.
+        has_written: true,
+    };
+    let statements = turn.statements.iter().map(|statement| &*statement.sql);
+    let known = spec.known_turns.first();
+    let departure =
+        known.and_then(|known| known.departure(&[result], statements, spec.state.database));
+    departure.is_some()
+}
+
 /// Runs the *probes* of one request. A probe sends the request, and possibly a copy of it, one
 /// after another from some initial rows. The results show whether there is a further race to try,
 /// such as one just before a quota is used up.
@@ -70,6 +85,9 @@ struct Prober<'a, 'b> {
     /// because they would probably fail too, and the search for a limit must not mistake such a
     /// failure for the limit. The search for races with other values clears this flag first.
     is_stopped: bool,
+    /// Whether the last request that was sent has [departed](departs) from its test. A limit can
+    /// cause that, but so can a token that has expired.
+    has_departed: bool,
     gap: Option<Gap>,
     /// The numbers of runs and of server starts that the search for this request's further races
     /// has taken so far.
@@ -99,6 +117,9 @@ impl Prober<'_, '_> {
             Ok(probed) => {
                 let patience = PATIENCE.0 + PATIENCE.1 * start.elapsed();
                 self.patience.get_or_insert(patience);
+                if let Some(last) = probed.turns.last() {
+                    self.has_departed = departs(spec, last);
+                }
                 return Some(probed);
             }
             Err(ProbeError::Impossible) => {}
@@ -167,6 +188,7 @@ pub(crate) fn run(
         assignment,
         patience: None,
         is_stopped: false,
+        has_departed: false,
         gap: None,
         cost: Cost::default(),
         failure: None,
@@ -210,6 +232,13 @@ fn follow_ups(prober: &mut Prober<'_, '_>, probe: &ProbeSpec) -> Vec<RaceSpec> {
     let at_limit = limit::find(prober, spec, &twice);
     let has_limit = at_limit.is_some();
     specs.extend(at_limit);
+    // An expired token hides a limit, so the request must still succeed from the rows of its test.
+    if prober.has_departed && !has_limit {
+        let is_sent_again = prober.probe(spec, &[0]).is_some();
+        if is_sent_again && prober.has_departed {
+            prober.gap = Some(Gap::Unrepeatable);
+        }
+    }
     // The search for a limit may have timed out because of its many extrapolated rows. That must
     // not prevent the search for a race with other values.
     prober.is_stopped = false;

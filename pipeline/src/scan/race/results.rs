@@ -48,7 +48,10 @@ impl Gap {
     fn note(self, routes: &BTreeSet<String>) -> String {
         let cause = match self {
             Gap::OutOfTime => "the time limit of the scan was too short",
-            Gap::Unrepeatable => "a request failed or did not end when it was sent again",
+            Gap::Unrepeatable => {
+                "a request was refused or did not end when it was sent again, as happens when a \
+                 token has expired"
+            }
             Gap::Bulk => "a request changes too many rows",
             Gap::Unconfirmed => {
                 "the scan could not compute the rows that many such requests would leave"
@@ -312,14 +315,16 @@ impl Results {
     }
 
     /// Records why the probe at the position `at` has not finished. In a pull request, a failed
-    /// request counts as a skipped race, since a busy machine can cause that failure.
+    /// request counts as a skipped race, since a busy machine or an expired token can cause that
+    /// failure.
     pub(crate) fn add_gap(&mut self, at: Position, gap: Gap, spec: &RaceSpec) {
         if gap == Gap::Unrepeatable && spec.is_affected() {
-            let reason = "the request failed or did not end when the scan looked for a limit such \
-                          as a quota";
-            self.denied_probes
-                .entry(at)
-                .or_insert_with(|| spec.skipped(reason.to_owned().into()));
+            let reason = "the request was refused or did not end when the scan looked for a limit \
+                          such as a quota";
+            self.denied_probes.entry(at).or_insert_with(|| RaceReport {
+                age: spec.age(),
+                ..spec.skipped(Reason::Departed(reason.to_owned()))
+            });
             return;
         }
         let routes = spec.race.routes.iter().cloned();
