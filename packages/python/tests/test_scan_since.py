@@ -142,13 +142,13 @@ def scan(tmp_path, real_server):
             assert old in text
             (project / file).write_text(text.replace(old, new, 1))
 
-    def run(*changes, base=(), runner=PYTEST, options=()):
+    def run(*changes, base=(), runner=PYTEST, on="postgres", options=()):
         if not (project / ".git").exists():
             edit(base)
             for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qma"):
                 subprocess.run(["git", *words.split()], cwd=project, check=True)
         edit(changes)
-        command = [sys.executable, *runner, SUITE, "--rowlock-since=main", "--rowlock-on=postgres"]
+        command = [sys.executable, *runner, SUITE, "--rowlock-since=main", f"--rowlock-on={on}"]
         command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
         status = subprocess.run(command, cwd=project, env=variables).returncode
         *objects, summary = map(json.loads, report.read_text().splitlines())
@@ -258,6 +258,14 @@ def test_a_refusal_with_the_usual_status_is_quoted_with_the_age_of_its_request(s
     skipped = json.loads((tmp_path / "report.json").read_text().splitlines()[0])
     assert skipped["reason"].endswith("when it was sent again: the token has expired")
     assert re.match(r"a token may have expired, .* sent again (?!0 s)\d", skipped["advice"])
+
+
+@pytest.mark.long
+def test_the_simulator_suspects_the_token_of_a_request_that_sends_no_statement(scan, tmp_path):
+    change = (VIEWS, "def withdraw(request):", EXPIRY)
+    assert scan(change, on="sim:postgres")[:2] == (3, [])
+    skipped = json.loads((tmp_path / "report.json").read_text().splitlines()[0])
+    assert skipped["advice"].startswith("a token may have expired")
 
 
 # The request waits for the expiry if the balance is negative, which it is only in the search for a

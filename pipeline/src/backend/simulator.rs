@@ -15,6 +15,7 @@ use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
 };
 use rowlock_model::Row;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::work::{self, Allowance};
 use rowlock_oracle::{
@@ -251,9 +252,18 @@ impl Backend for Simulator<'_> {
             return Ok(attempt);
         };
         self.search_runs = found.counts.program_runs;
+        let violations = found.take_violations();
+        // A request that no longer reaches the database has no serial runs to compare with its test.
+        let mut leftovers = found.leftovers.iter();
+        let unexercised = leftovers.find(|leftover| leftover.kind == LeftoverKind::Unexercised);
+        if let Some(reason) = unexercised.and_then(Leftover::reason)
+            && self.known_turns.iter().any(|turn| turn.writes)
+            && violations.is_empty()
+        {
+            return Ok(self.give_up(format!("unlike in the test, {reason}")));
+        }
         // A request that sent a write in its test may have changed no row here. That write may have
         // matched no row in the test either, so any violations are still reported.
-        let violations = found.take_violations();
         match found.verdict {
             Verdict::Holds
             | Verdict::Vacuous(
