@@ -35,7 +35,7 @@ fn the_report_names_and_changes_the_level_that_a_program_has_chosen() {
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     let expected = [
         "FAIL postgres/repeatable read violated",
-        "the transactions ran at repeatable read; Rowlock's default for this case is read committed",
+        "the transactions ran at repeatable read; the default level of this case is read committed",
         "change the isolation level to SERIALIZABLE in `BEGIN ISOLATION LEVEL REPEATABLE READ`",
         "an option of your driver, ORM or connection",
     ];

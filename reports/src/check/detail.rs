@@ -383,7 +383,7 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     if let Some(levels) = report.case.other_levels(report.violation()) {
         let default = report.case.isolation;
         let line = format!(
-            "the transactions ran at {levels}; Rowlock's default for this case is {default}"
+            "the transactions ran at {levels}; the default level of this case is {default}"
         );
         lines.push((line, palette.dim));
     }
